@@ -7,13 +7,6 @@ require (
 	github.com/allisson/go-pglock/v3 v3.1.0
 	github.com/bsm/redislock v0.9.4
 	github.com/go-dlm/dlm v0.0.0
-	github.com/go-dlm/dlm/backends/consullock v0.0.0
-	github.com/go-dlm/dlm/backends/etcdlock v0.0.0
-	github.com/go-dlm/dlm/backends/pglock v0.0.0
-	github.com/go-dlm/dlm/backends/redislock v0.0.0
-	github.com/go-dlm/dlm/backends/sqlitelock v0.0.0
-	github.com/go-dlm/dlm/backends/zklock v0.0.0
-	github.com/go-dlm/dlm/fence/redisfence v0.0.0
 	github.com/go-redsync/redsync/v4 v4.18.1
 	github.com/go-sql-driver/mysql v1.10.1
 	github.com/go-zookeeper/zk v1.0.4
@@ -73,13 +66,4 @@ require (
 	modernc.org/memory v1.12.1 // indirect
 )
 
-replace (
-	github.com/go-dlm/dlm => ../
-	github.com/go-dlm/dlm/backends/consullock => ../backends/consullock
-	github.com/go-dlm/dlm/backends/etcdlock => ../backends/etcdlock
-	github.com/go-dlm/dlm/backends/pglock => ../backends/pglock
-	github.com/go-dlm/dlm/backends/redislock => ../backends/redislock
-	github.com/go-dlm/dlm/backends/sqlitelock => ../backends/sqlitelock
-	github.com/go-dlm/dlm/backends/zklock => ../backends/zklock
-	github.com/go-dlm/dlm/fence/redisfence => ../fence/redisfence
-)
+replace github.com/go-dlm/dlm => ../
