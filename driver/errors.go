@@ -47,6 +47,16 @@ var (
 	ErrDeadlock = errors.New("dlm: deadlock")
 )
 
+// UnreachableError marks a failure to reach the store. A backend uses it where
+// its client library reports that without an error of package net. It does not
+// say whether the request had an effect.
+type UnreachableError struct{ Err error }
+
+func (e *UnreachableError) Error() string { return e.Err.Error() }
+
+// Unwrap returns the client's error.
+func (e *UnreachableError) Unwrap() error { return e.Err }
+
 // HeldError is the answer of Acquire when the key could not be granted. It
 // matches [ErrHeld]. A refusal with Request.Enqueue set means that the ticket
 // is in the queue; without it, that nothing was left in the store.

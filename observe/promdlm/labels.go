@@ -14,6 +14,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/driver"
 )
 
 // other is the value of whatever lies outside a label's fixed set.
@@ -139,6 +140,9 @@ func kind(err error) string {
 // unreachable says whether an error comes from the network. The errors of
 // contexts do not, though one of them is a [net.Error] too.
 func unreachable(err error) bool {
+	if _, ok := errors.AsType[*driver.UnreachableError](err); ok {
+		return true
+	}
 	if _, ok := errors.AsType[*net.OpError](err); ok {
 		return true
 	}
