@@ -1,0 +1,12 @@
+#!/usr/bin/env bash
+# go test with the flags that all test targets share.
+#
+# The race detector is off in SQLite, which is C translated to Go: it would find
+# nothing of ours there and double the time. It must stay on in the packages
+# around it. They hold instances of sync.Map and atomic.Pointer that the linker
+# may pick for the whole program, and the detector would then report false races
+# and miss real ones.
+#
+# Most backend tests wait for a TTL to expire, so more of them run in parallel
+# than there are cores.
+exec go test -race -gcflags=modernc.org/sqlite/lib=-race=false -parallel 16 "$@"
