@@ -2,7 +2,6 @@ package dlm
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"sync"
 	"time"
@@ -111,16 +110,15 @@ func (c *cleaner) finish(ctx context.Context, m *Manager) error {
 	queue := c.queue
 	c.queue = nil
 	c.mu.Unlock()
-	var errs []error
-	for _, left := range queue {
+	return releaseEach(queue, func(left leftover) error {
 		if m.clock.now() >= left.giveUp {
-			continue
+			return nil
 		}
 		if err := m.clean(ctx, left); err != nil {
-			errs = append(errs, fmt.Errorf("withdraw from %q: %w", left.lease.Key, err))
+			return fmt.Errorf("withdraw from %q: %w", left.lease.Key, err)
 		}
-	}
-	return errors.Join(errs...)
+		return nil
+	})
 }
 
 // withdraw removes whatever the owner of a failed acquisition may have left on

@@ -172,7 +172,7 @@ type ElectionCallbacks struct {
 // While the store cannot be reached, nobody leads for longer than a TTL.
 //
 // It is safe for concurrent use. Stop it before the manager is closed: Close
-// does not wait for the work.
+// ends the term as a loss, and stops renewing while the callbacks return.
 type LeaderElection struct {
 	m      OptionsManager
 	key    string
@@ -357,9 +357,10 @@ func (e *LeaderElection) lead(ctx context.Context, lock *Lock, cb *ElectionCallb
 	ctx, t.cancel = context.WithCancelCause(ctx)
 	defer t.cancel(nil)
 	t.ctx = lock.Context(context.WithValue(ctx, termKey{e}, t))
-	if t.ctx.Err() != nil {
+	if t.ctx.Err() != nil || lock.enterSection() != nil {
 		return false, e.giveUp(lock) // it was over before it began
 	}
+	defer lock.exitSection()
 	e.setTerm(t)
 	defer e.setTerm(nil)
 

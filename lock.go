@@ -80,6 +80,9 @@ type grant struct {
 	lapsed   bool    // it was lost because its deadline passed
 	doubt    instant // until when the store may keep it because of a renewal without an answer in time
 
+	sections int             // running critical sections, see enterSection
+	closing  *closingSection // set if the manager closed during one
+
 	due    instant       // when the keeper looks at it next
 	slot   int           // index in the keeper's heap, or -1
 	busy   bool          // a renewal is queued or under way

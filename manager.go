@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"sync"
 	"time"
 
@@ -156,7 +154,12 @@ func (m *Manager) AcquireLock(ctx context.Context, key string, ttl time.Duration
 }
 
 // TryLock is AcquireLock without the wait: if the key is held, or if others
-// wait for it, the error matches [ErrHeld] and is a [*LockConflictError].
+// wait for it, the error matches [ErrHeld] and wraps a [*LockConflictError]:
+//
+//	var conflict *dlm.LockConflictError
+//	if errors.As(err, &conflict) {
+//		log.Printf("held by %s", conflict.Holder)
+//	}
 func (m *Manager) TryLock(ctx context.Context, key string, ttl time.Duration) (*Lock, error) {
 	return m.Acquire(ctx, key, ttl, &AcquireOptions{NoWait: true})
 }
@@ -387,103 +390,6 @@ func (m *Manager) wrap(op, key string, err error) error {
 		return nil
 	}
 	return &Error{Op: op, Key: key, Backend: m.props.Name, Err: err}
-}
-
-// Close releases all locks that are held, ends every wait, and closes the
-// backend. Held locks are lost with ReasonClosed before the store is asked.
-// What could not be released is named in the error, and ends with its TTL, as do
-// the ticks that a [Once] holds.
-//
-// Close returns when nothing of the manager runs any more, or when the context
-// ends. Later calls of any method, Close included, return [ErrClosed]. If ctx
-// ends with one of the manager's own locks, only its deadline counts, and 5s.
-// Close must not be called by an [Observer].
-func (m *Manager) Close(ctx context.Context) error {
-	return m.wrap("close", "", m.close(ctx))
-}
-
-func (m *Manager) close(ctx context.Context) error {
-	if ctx == nil {
-		return invalidf("context is nil")
-	}
-	alive := ctx.Err() == nil
-	m.mu.Lock()
-	if m.closed {
-		m.mu.Unlock()
-		return ErrClosed
-	}
-	m.closed = true
-	held := slices.Collect(maps.Values(m.grants))
-	var locks []*Lock
-	for _, g := range held {
-		locks = append(locks, g.locks...)
-		m.keeper.lose(g, ReasonClosed, ErrClosed)
-	}
-	held = slices.DeleteFunc(held, func(g *grant) bool { return g.kept })
-	m.mu.Unlock()
-	if alive && slices.ContainsFunc(locks, func(l *Lock) bool { return l.ownContext(ctx) }) {
-		var cancel context.CancelFunc
-		ctx, cancel = detach(ctx)
-		defer cancel()
-	}
-	m.cancel(ErrClosed)
-	m.storeCalls.close()
-
-	errs := m.releaseAll(ctx, held)
-	// The calls under way withdraw what they have left in the store.
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		m.calls.Wait()
-	}()
-	select {
-	case <-ended:
-		errs = append(errs, m.cleaner.finish(ctx, m))
-	case <-ctx.Done():
-		errs = append(errs, fmt.Errorf("calls are still under way, and may leave something in the store: %w", ctx.Err()))
-	}
-	errs = append(errs, m.backend.Close(), m.events.drain(ctx))
-	return errors.Join(errs...)
-}
-
-// maxReleases bounds the releases under way as a manager closes.
-const maxReleases = 8
-
-// releaseAll releases grants whose handles have ended, a few at a time.
-func (m *Manager) releaseAll(ctx context.Context, grants []*grant) []error {
-	var (
-		mu   sync.Mutex
-		errs []error
-		wg   sync.WaitGroup
-		next = make(chan *grant)
-	)
-	for range min(maxReleases, len(grants)) {
-		wg.Go(func() {
-			for g := range next {
-				m.mu.Lock()
-				err := m.keeper.join(ctx, g)
-				lease, gone := g.lease, m.giveUp(g.gone())
-				m.mu.Unlock()
-				if m.clock.now() >= gone {
-					continue // the store has dropped it by itself
-				}
-				if err == nil {
-					err = m.freeOnce(ctx, lease)
-				}
-				if err != nil && lossOf(err, &lease) == nil {
-					mu.Lock()
-					errs = append(errs, fmt.Errorf("release %q: %w", g.key, err))
-					mu.Unlock()
-				}
-			}
-		})
-	}
-	for _, g := range grants {
-		next <- g
-	}
-	close(next)
-	wg.Wait()
-	return errs
 }
 
 // freeOnce asks the store once to release a lease, whatever the state of the

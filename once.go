@@ -19,11 +19,15 @@ import (
 // run, and for as long as the run lasts, no other node runs the same tick. It
 // rests on what the lock rests on: see docs/GUARANTEES.md.
 //
+// A node that cannot reach the store stops trying after two thirds of the minimum hold
+// (at least 500ms) and skips the tick, with an error that matches
+// [context.DeadlineExceeded]. A later claim could find the tick free again.
+//
 // What is not guaranteed:
 //
 //   - That a tick is run exactly once. A node that comes to it after the hold
-//     runs it again: make the hold longer than the clocks are apart, plus
-//     the longest delay of a scheduler. And if the node dies in the run, nobody
+//     runs it again: make the hold longer than three times the sum of the clock skew
+//     and the longest delay of a scheduler. And if the node dies in the run, nobody
 //     repeats it, unless a node asks for that tick after the hold and what was
 //     left of the lease: that is one minimum hold, and a tenth, after the last
 //     renewal.
@@ -142,32 +146,47 @@ func (o *Once) Claim(ctx context.Context, tick string) (*Claim, error) {
 	if strings.Contains(tick, onceSeparator) {
 		return nil, invalidf("tick %q must not contain %q", tick, onceSeparator)
 	}
+	window := max(o.minHold/3*2, minClaimWindow)
+	tryCtx, cancel := context.WithTimeoutCause(ctx, window, errClaimLate)
+	defer cancel()
+	cutoff := time.Now().Add(window)
 	// Whoever runs a tick does not run it again within the run.
-	lock, err := o.m.TryLock(WithOwner(ctx, ""), o.job+onceSeparator+tick, o.ttl)
+	lock, err := o.m.TryLock(WithOwner(tryCtx, ""), o.job+onceSeparator+tick, o.ttl)
 	if err != nil {
 		return nil, err
 	}
-	if lock.g != nil { // of another manager than the one that was checked
-		if err := lock.g.m.cfg.checkOnce(o.minHold); err != nil {
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
-			defer cancel()
-			return nil, errors.Join(err, o.m.ReleaseLock(ctx, lock))
-		}
-	}
-	lock.keep()
-	if lost := lock.Err(); lost != nil {
-		// The manager may have closed before, and the tick may be free.
+	if err := o.beginRun(lock, cutoff); err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
 		defer cancel()
-		if err := o.m.ReleaseLock(ctx, lock); err != nil {
-			return nil, err
-		}
-		return nil, lost
+		return nil, errors.Join(err, o.m.ReleaseLock(ctx, lock))
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.holds++
 	return &Claim{o: o, lock: lock, until: lock.AcquiredAt.Add(o.minHold)}, nil
+}
+
+// minClaimWindow leaves time for a round trip however short the minimum hold is.
+const minClaimWindow = 500 * time.Millisecond
+
+var errClaimLate = errors.New("dlm: tick skipped: not claimed within two thirds of the minimum hold, so another node may have run it")
+
+// beginRun checks that a run may start under the lock, and enters its critical
+// section.
+func (o *Once) beginRun(lock *Lock, cutoff time.Time) error {
+	if lock.AcquiredAt.After(cutoff) { // the process was paused, and the timer is late
+		return fmt.Errorf("%w: %w", context.DeadlineExceeded, errClaimLate)
+	}
+	if lock.g != nil { // of another manager than the one that was checked
+		if err := lock.g.m.cfg.checkOnce(o.minHold); err != nil {
+			return err
+		}
+	}
+	lock.keep()
+	if err := lock.Err(); err != nil {
+		return err // the manager may have closed before, and the tick may be free
+	}
+	return lock.enterSection()
 }
 
 // Lock returns the lock behind the claim, to watch it: its Context ends when the
@@ -190,6 +209,7 @@ func (c *Claim) End(ctx context.Context) error {
 	if ended {
 		return nil
 	}
+	c.lock.exitSection()
 	left := time.Until(c.until)
 	if err := c.lock.Err(); err != nil || left <= 0 {
 		defer c.o.over()

@@ -21,7 +21,8 @@ const releaseTimeout = 5 * time.Second
 // and goes on.
 //
 // ctx bounds the wait for the lock and the work of fn, but not the release,
-// which takes 5s at most.
+// which takes 5s at most. [Manager.Close] cancels fn's context, and does not
+// release the lock while fn runs.
 func WithDistributedLock(
 	ctx context.Context, m LockManager, key string, ttl time.Duration, fn func(ctx context.Context) error,
 ) (err error) {
@@ -43,5 +44,9 @@ func WithDistributedLock(
 		defer cancel()
 		err = errors.Join(err, m.ReleaseLock(ctx, lock))
 	}()
+	if err := lock.enterSection(); err != nil {
+		return err
+	}
+	defer lock.exitSection()
 	return fn(lock.Context(ctx))
 }

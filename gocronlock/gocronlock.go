@@ -39,7 +39,7 @@ var (
 
 // NewLocker returns a locker. A job that begins to run on one node is not begun
 // on another for as long as it runs, nor within the minimum hold from its
-// beginning. That must be longer than the schedulers are apart from each other,
+// beginning. That must be longer than three times the skew between the schedulers,
 // and shorter than the time from the beginning of a run to that of the next, or
 // runs are left out; an interval less twice the skew is the upper end.
 //

@@ -1,0 +1,183 @@
+package dlm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+)
+
+const (
+	// closeGrace bounds a Close whose context had already ended.
+	closeGrace = time.Second
+	// maxReleases bounds the concurrent releases of a closing manager.
+	maxReleases = 8
+)
+
+// Close releases all held locks, ends every wait, and closes the backend. The
+// locks are lost with ReasonClosed before the store is asked. A lock that could
+// not be released is named in the error and expires with its TTL, as do the
+// ticks that a [Once] holds.
+//
+// A lock is not released while it protects a running function: that of
+// [WithDistributedLock], a run of a [Once], or the callbacks of a
+// [LeaderElection]. Close cancels the function's context and waits up to 5s for
+// it to return. After that, the error names the key, and the lock and the
+// backend stay until the function returns or the lease expires. A function that
+// calls Close with its own context is not waited for. Work under any other lock
+// must have stopped before Close is called.
+//
+// Close returns at the latest when ctx ends. If ctx has already ended, as it
+// usually has after SIGTERM, Close still tries for up to 1s. If ctx ends with
+// one of the manager's own locks, only its deadline counts, and at most 5s.
+//
+// Later calls of any method, Close included, return [ErrClosed]. An [Observer]
+// must not call Close.
+func (m *Manager) Close(ctx context.Context) error {
+	return m.wrap("close", "", m.close(ctx))
+}
+
+func (m *Manager) close(ctx context.Context) error {
+	if ctx == nil {
+		return invalidf("context is nil")
+	}
+	ended := ctx.Err() != nil
+	held, ok := m.endGrants(ctx)
+	if !ok {
+		return ErrClosed
+	}
+	cancel := func() {}
+	switch {
+	case ended:
+		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), closeGrace)
+	case held.endContext:
+		ctx, cancel = detach(ctx)
+	}
+	defer cancel()
+	m.cancel(ErrClosed)
+	m.storeCalls.close()
+
+	for _, s := range held.sections {
+		go s.releaseAfterExit()
+	}
+	return errors.Join(
+		releaseEach(held.idle, func(g *grant) error { return m.releaseEnded(ctx, g) }),
+		m.awaitCalls(ctx),
+		m.closeBackendAfter(ctx, held.sections),
+		m.events.drain(ctx),
+	)
+}
+
+// heldAtClose is what a manager held when it was closed.
+type heldAtClose struct {
+	idle       []*grant          // can be released at once
+	sections   []*closingSection // protect a running function
+	endContext bool              // the context of Close ended with one of them
+}
+
+// endGrants marks the manager closed and ends all its locks. It reports false if
+// the manager was already closed.
+func (m *Manager) endGrants(ctx context.Context) (held heldAtClose, ok bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.closed {
+		return held, false
+	}
+	m.closed = true
+	for _, g := range m.grants {
+		own := false
+		for _, l := range g.locks {
+			own = own || l.ownContext(ctx)
+		}
+		held.endContext = held.endContext || own
+		m.keeper.lose(g, ReasonClosed, ErrClosed)
+		switch {
+		case g.sections > 0 && (!g.kept || m.props.SessionLeases):
+			g.closing = newClosingSection(g, own)
+			held.sections = append(held.sections, g.closing)
+		case !g.kept:
+			held.idle = append(held.idle, g)
+		}
+	}
+	return held, true
+}
+
+// awaitCalls waits for the calls in flight, which withdraw their requests, and
+// then frees what they left in the store.
+func (m *Manager) awaitCalls(ctx context.Context) error {
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		m.calls.Wait()
+	}()
+	select {
+	case <-ended:
+		return m.cleaner.finish(ctx, m)
+	case <-ctx.Done():
+		return fmt.Errorf("calls are still under way, and may leave something in the store: %w", ctx.Err())
+	}
+}
+
+// closeBackendAfter closes the backend once the sections' locks are released, in
+// the background if that takes too long. Closing it earlier would end its
+// sessions and so free their locks.
+func (m *Manager) closeBackendAfter(ctx context.Context, sections []*closingSection) error {
+	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
+	defer cancel()
+	var errs []error
+	pending := false
+	for _, s := range sections {
+		done, err := s.await(ctx)
+		pending = pending || !done
+		errs = append(errs, err)
+	}
+	if !pending {
+		return errors.Join(append(errs, m.backend.Close())...)
+	}
+	go func() {
+		for _, s := range sections {
+			<-s.released
+		}
+		_ = m.backend.Close() // Close has returned: there is no caller to report to
+	}()
+	return errors.Join(errs...)
+}
+
+// releaseEnded makes one attempt to release a grant whose handles have ended.
+func (m *Manager) releaseEnded(ctx context.Context, g *grant) error {
+	m.mu.Lock()
+	err := m.keeper.join(ctx, g)
+	lease, gone := g.lease, m.giveUp(g.gone())
+	m.mu.Unlock()
+	if m.clock.now() >= gone {
+		return nil // it has expired in the store
+	}
+	if err == nil {
+		err = m.freeOnce(ctx, lease)
+	}
+	if err != nil && lossOf(err, &lease) == nil {
+		return fmt.Errorf("release %q: %w", g.key, err)
+	}
+	return nil
+}
+
+// releaseEach calls release for all items, a few at a time.
+func releaseEach[T any](items []T, release func(T) error) error {
+	errs := make([]error, len(items))
+	next := make(chan int)
+	var wg sync.WaitGroup
+	for range min(maxReleases, len(items)) {
+		wg.Go(func() {
+			for i := range next {
+				errs[i] = release(items[i])
+			}
+		})
+	}
+	for i := range items {
+		next <- i
+	}
+	close(next)
+	wg.Wait()
+	return errors.Join(errs...)
+}

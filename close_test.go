@@ -1,0 +1,119 @@
+package dlm_test
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/driver/drivertest"
+	"github.com/go-dlm/dlm/memlock"
+)
+
+// criticalSections are the ways to run a function under the key "k".
+var criticalSections = map[string]func(*dlm.Manager, func(context.Context)) error{
+	"WithDistributedLock": func(m *dlm.Manager, fn func(context.Context)) error {
+		return dlm.WithDistributedLock(context.Background(), m, "k", time.Minute, func(ctx context.Context) error {
+			fn(ctx)
+			return nil
+		})
+	},
+	"LeaderElection": func(m *dlm.Manager, fn func(context.Context)) error {
+		e, err := dlm.NewLeaderElection(m, "k", "node", &dlm.ElectionConfig{TTL: time.Minute})
+		if err != nil {
+			return err
+		}
+		return e.Run(context.Background(), &dlm.ElectionCallbacks{OnElected: func(ctx context.Context, _ int64) { fn(ctx) }})
+	},
+}
+
+func TestCloseKeepsLockOfRunningFunction(t *testing.T) {
+	for name, run := range criticalSections {
+		for _, c := range []struct{ stopping, closeTakes, successorAfter time.Duration }{
+			{2 * time.Second, 2 * time.Second, 2 * time.Second},
+			{20 * time.Second, 5 * time.Second, 20 * time.Second},
+			{time.Hour, 5 * time.Second, time.Minute},
+		} {
+			t.Run(name+"/"+c.stopping.String(), func(t *testing.T) {
+				bubble(t, func(t *testing.T) {
+					store := memlock.NewStore()
+					a, b := open(t, store, nil), open(t, store, nil)
+					result, successor := make(chan error), make(chan time.Duration)
+					go func() {
+						result <- run(a.Manager, func(ctx context.Context) {
+							<-ctx.Done()
+							time.Sleep(c.stopping)
+						})
+					}()
+					synctest.Wait()
+					start := time.Now()
+					go func() {
+						if _, err := b.AcquireLock(t.Context(), "k", time.Minute); err != nil {
+							t.Error(err)
+						}
+						successor <- time.Since(start)
+					}()
+
+					err := a.Close(t.Context())
+					if took := time.Since(start); took != c.closeTakes {
+						t.Errorf("Close took %v, want %v", took, c.closeTakes)
+					}
+					if (err != nil) != (c.stopping > c.closeTakes) || err != nil && !strings.Contains(err.Error(), `"k"`) {
+						t.Errorf("Close: %v, want an error naming the key only if the function outlasts it", err)
+					}
+					if got := (<-successor).Truncate(time.Second); got != c.successorAfter {
+						t.Errorf("the successor held after %v, want %v", got, c.successorAfter)
+					}
+					if err := <-result; !errors.Is(err, dlm.ErrClosed) {
+						t.Errorf("result: %v, want ErrClosed", err)
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestCloseInsideFunction(t *testing.T) {
+	for name, run := range criticalSections {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
+				store := memlock.NewStore()
+				a, b := open(t, store, nil), open(t, store, nil)
+				start := time.Now()
+				err := run(a.Manager, func(ctx context.Context) {
+					if err := a.Close(ctx); err != nil || time.Since(start) != 0 {
+						t.Errorf("Close: %v after %v", err, time.Since(start))
+					}
+					synctest.Wait()
+					if len(b.holders(t, "k")) != 1 {
+						t.Error("the lock was released while its function ran")
+					}
+				})
+				if !errors.Is(err, dlm.ErrClosed) {
+					t.Errorf("result: %v, want ErrClosed", err)
+				}
+				b.lock(t, "k", time.Minute)
+			})
+		})
+	}
+}
+
+func TestCloseWithCanceledContextIsBounded(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		store := memlock.NewStore()
+		a, b := open(t, store, nil), open(t, store, nil)
+		a.lock(t, "hangs", time.Minute)
+		a.lock(t, "k", time.Minute)
+		a.Inject(drivertest.Fault{Kind: drivertest.Hang, Key: "hangs"})
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		start := time.Now()
+		if err := a.Close(ctx); err == nil || time.Since(start) != time.Second {
+			t.Errorf("Close: %v after %v, want an error after 1s", err, time.Since(start))
+		}
+		b.lock(t, "k", time.Minute)
+	})
+}
