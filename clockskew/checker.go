@@ -31,7 +31,8 @@ type Options struct {
 	// Interval is the pause between two checks of [Checker.Run], give or take a
 	// tenth at random, from 1s to 24h. After a check that could not tell, the
 	// pause is an eighth of it, but at least 1s, and doubles from then on until
-	// it has its full length again. Defaults to 5m.
+	// it has its full length again. Unless all servers are given as loopback or
+	// private IP addresses, no pause is shorter than 15s (RFC 4330). Defaults to 5m.
 	Interval time.Duration
 	// OnChange is called when a check comes to another verdict than the one
 	// before; before the first, that is [Unknown]. It is called by the goroutine
@@ -104,6 +105,8 @@ type Checker struct {
 	query   func(ctx context.Context, address string) (answer, error)
 	running atomic.Bool
 
+	minPause time.Duration // between two checks of Run
+
 	turn    chan struct{} // holds one element while a check is under way
 	servers []server      // by whose turn it is
 
@@ -137,6 +140,7 @@ func New(servers []string, opts *Options) (*Checker, error) {
 		}
 		c.servers = append(c.servers, server{name: name, address: address})
 	}
+	c.minPause = minPauseFor(c.servers)
 	return c, nil
 }
 
@@ -275,7 +279,7 @@ func (c *Checker) pause(failures int) time.Duration {
 	if failures > 0 {
 		d = doubled(max(d/8, minInterval), failures-1, d)
 	}
-	return d - d/10 + rand.N(d/5)
+	return max(d-d/10+rand.N(d/5), c.minPause)
 }
 
 // Snapshot is what a [Checker] has found so far.

@@ -144,7 +144,7 @@ func TestPauses(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				n := &network{say: c.say}
-				k := checker(t, []string{"a"}, &clockskew.Options{Interval: interval})
+				k := checker(t, []string{"127.0.0.1"}, &clockskew.Options{Interval: interval})
 				k.SetQuery(n.answer)
 				run(t, k)
 				start := time.Now()
@@ -173,7 +173,7 @@ func TestBackOffEnds(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := &network{say: dead}
-		c := checker(t, []string{"a"}, &clockskew.Options{Interval: 4 * time.Second})
+		c := checker(t, []string{"127.0.0.1"}, &clockskew.Options{Interval: 4 * time.Second})
 		c.SetQuery(n.answer)
 		run(t, c)
 		time.Sleep(500 * ms) // one check
