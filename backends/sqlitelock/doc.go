@@ -34,8 +34,8 @@
 // Every call is one SQLite transaction. Time is told by CLOCK_BOOTTIME, which
 // all processes of the machine share, which nobody can set, and which goes on
 // while the machine sleeps; on macOS by its counterpart. The wall clock plays
-// no part. In another Linux time namespace the file counts as moved to another
-// machine, as that clock may be off.
+// no part. In a Linux time namespace the namespace's offset is subtracted, so
+// that containers on one kernel can share a file.
 //
 // A process that is killed, at whatever moment, leaves the file whole and no
 // lock on it. What the process held ends with its TTL, and if it was waiting
