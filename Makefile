@@ -1,16 +1,16 @@
-# What there is to run in this repository; CI runs the same targets.
-
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 
-# The workspace is the one beside this file, whatever the caller has set.
+# Use the workspace beside this file, whatever the caller has set.
 export GOWORK :=
-# A clone that belongs to another user has no version that can be stamped.
+# VCS stamping fails in a clone that belongs to another user.
 export GOFLAGS := $(strip $(GOFLAGS) -buildvcs=false)
 
 bin := $(CURDIR)/bin
-module := github.com/go-dlm/dlm
+gotest := scripts/go-test.sh
+# The build tags of tests that `make test` leaves out.
+tags := -tags long,compat
 
 # Options of the targets below.
 B ?=
@@ -19,43 +19,54 @@ BENCHTIME ?= 1s
 FUZZTIME ?= 30s
 COUNT ?=
 ARGS ?=
+PLATFORMS ?=
 
 .PHONY: help
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "%-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: check
-check: lint arch tidy modules ## everything that can be said without running the product's tests
-
-# The race detector watches our code. In SQLite, which is C turned into Go, it
-# would find nothing of ours and make the tests take twice the time. It must be
-# that one package: the others around it hold instances of sync.Map and
-# atomic.Pointer, which the linker may pick for the whole program; the detector
-# then sees races where there are none, and none where there are some.
-# Most tests of backends wait for a time to live to run out, so many more of them
-# than there are cores run side by side. Packages with real servers are tested
-# one after another.
-race := -race -gcflags=modernc.org/sqlite/lib=-race=false -parallel 12
+check: lint arch tidy ## linters, import rules and go.mod
 
 .PHONY: servers
-servers: # install the servers that the tests start, as far as they are missing
+servers: # install the servers that the tests start, if they are missing
 	@scripts/install-servers.sh
 
 .PHONY: test
-test: servers ## all tests of all modules, with the race detector
-	go test $(race) -timeout 10m $$(go list work | grep -v '^$(module)/tests/')
-	go test $(race) -timeout 20m -p 1 ./tests/...
+test: servers ## unit, conformance and safety tests on real servers, with the race detector
+	$(gotest) -count 1 -timeout 10m -p 2 work
+
+.PHONY: test-long
+test-long: servers ## the same, plus failover loops, storms and further topologies
+	$(gotest) -count 1 -timeout 40m -p 1 -tags long work
+
+.PHONY: test-versions
+test-versions: servers ## conformance on other server versions (needs micromamba); B=redis|etcd|…
+	scripts/test-versions.sh $(B)
+
+.PHONY: compat
+compat: servers ## compare the API and the stored formats with the last release
+	scripts/compat.sh
+
+.PHONY: install-check
+install-check: ## install HEAD as a user would: go install, go get and the deb
+	scripts/install-check.sh
+
+.PHONY: dist
+dist: ## write archives, packages and checksums to dist/; PLATFORMS='linux/amd64 …'
+	rm -rf dist
+	scripts/dist.sh dist $(PLATFORMS)
 
 .PHONY: race
-race: servers ## all tests again and again in random order; COUNT=5
-	go test $(race) -timeout 60m -count $(or $(COUNT),5) -shuffle on work
+race: servers ## repeat the tests in random order; COUNT=5
+	$(gotest) -timeout 60m -p 2 -count $(or $(COUNT),5) -shuffle on work
 
 .PHONY: conformance
-conformance: servers ## a backend's conformance suite under the race detector; B=memory|sqlite|redis|… COUNT=1
-	@scripts/conformance.sh '$(B)' '$(or $(COUNT),1)' $(race)
+conformance: servers ## one backend's conformance suite; B=memory|sqlite|redis|… COUNT=1
+	@scripts/conformance.sh '$(B)' '$(or $(COUNT),1)'
 
 .PHONY: bench
-bench: servers ## all benchmarks; BENCH=regexp BENCHTIME=1s COUNT=1; or beside the peers: B=redis|etcd|… ARGS='-w 1,2'
+bench: servers ## Go benchmarks: BENCH=regexp BENCHTIME=1s; or beside other libraries: B=redis|etcd|… ARGS='-w 1,2'
 ifeq ($(B),)
 	go test -run '^$$' -bench '$(BENCH)' -benchtime '$(BENCHTIME)' -benchmem -count $(or $(COUNT),1) -timeout 60m work
 else
@@ -67,47 +78,39 @@ fuzz: ## every fuzz test in turn; FUZZTIME=30s
 	@scripts/fuzz.sh '$(FUZZTIME)'
 
 .PHONY: demo
-demo: ## show the product at work
-	go run ./examples/demo
+demo: ## show processes taking turns and being killed; needs no server
+	@echo 'Compiling first; with an empty build cache this takes a few minutes.'
+	@go run ./examples/demo
 
 .PHONY: cover
-cover: ## the share of statements that the tests reach, package by package
+cover: ## statement coverage by package
 	go test -cover -timeout 10m work
 
 .PHONY: lint
 lint: tools
 	@unformatted=$$('$(bin)/gofumpt' -l .); \
 	if [ -n "$$unformatted" ]; then printf 'not formatted, run make format:\n%s\n' "$$unformatted"; exit 1; fi
-	go vet work
-	go vet -vettool='$(bin)/dlmvet' work
-	'$(bin)/staticcheck' -checks all work
+	go vet $(tags) work
+	go vet $(tags) -vettool='$(bin)/dlmvet' work
+	'$(bin)/staticcheck' $(tags) -checks all work
 	'$(bin)/revive' -config tools/revive.toml ./...
-	go fix -diff work
+	go fix $(tags) -diff work
 
 .PHONY: arch
-arch: tools # the rules of the module tree, see tools/arch
+arch: tools # the import rules, see tools/arch
 	cd tools && GOWORK=off go vet ./... && GOWORK=off go test ./...
 	'$(bin)/arch'
 
 .PHONY: tidy
 tidy:
-	@scripts/each-module.sh go mod tidy -diff
-	cd tools && GOWORK=off go mod tidy -diff
-
-.PHONY: modules
-modules: # each module by itself, as its users see it
-	@scripts/each-module.sh go build ./...
-	@scripts/each-module.sh go vet ./...
+	for dir in . tests tools; do GOWORK=off go -C $$dir mod tidy -diff; done
 
 .PHONY: format
 format: tools ## format and modernise the sources
-	go fix work
+	go fix $(tags) work
 	'$(bin)/gofumpt' -w .
 
-.PHONY: deps
-deps: tools ## write the lists of dependencies (deps.golden) anew
-	'$(bin)/arch' -update
-
 .PHONY: tools
-tools: # the linters, built as they are pinned in tools/go.mod
-	@cd tools && GOWORK=off go build -o '$(bin)/' tool ./arch ./dlmvet
+tools: # the linters, as pinned in tools/go.mod
+	@cd tools && GOWORK=off go build -o '$(bin)/' ./arch ./dlmvet \
+		github.com/mgechev/revive honnef.co/go/tools/cmd/staticcheck mvdan.cc/gofumpt

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the conformance suite of one backend: conformance.sh BACKEND COUNT [FLAG...]
+# Runs the conformance suite of one backend: conformance.sh BACKEND COUNT
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -34,4 +34,4 @@ if ! grep -qsE "^func $test\\(" "$dir"/*_test.go; then
 	exit 1
 fi
 set -x
-go test "${@:3}" -timeout 60m -count "$count" -run "^$test\$" "./$dir"
+scripts/go-test.sh -tags long -timeout 60m -count "$count" -run "^$test\$" "./$dir"

@@ -10,7 +10,7 @@
 package main
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -19,7 +19,6 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"time"
 
@@ -29,7 +28,7 @@ import (
 )
 
 const (
-	// timeout ends a demo that hangs.
+	// timeout ends acts that hang. It does not cover the build.
 	timeout = 3 * time.Minute
 	// patience bounds what is left to do when the context has ended.
 	patience = 5 * time.Second
@@ -72,14 +71,7 @@ func run(ctx context.Context, args []string) error {
 	if flags.NArg() > 0 {
 		return fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("not done after %v", timeout))
-	defer cancel()
-	err := d.show(ctx)
-	if err != nil && ctx.Err() != nil {
-		// Whatever failed, failed because of that.
-		return context.Cause(ctx)
-	}
-	return err
+	return d.show(ctx)
 }
 
 // demo is the scene of all acts.
@@ -93,7 +85,6 @@ type demo struct {
 
 // show plays all acts and prints the table.
 func (d *demo) show(ctx context.Context) (err error) {
-	began := time.Now()
 	if d.self, err = os.Executable(); err != nil {
 		return err
 	}
@@ -108,10 +99,13 @@ func (d *demo) show(ctx context.Context) (err error) {
 		return err
 	}
 
-	fmt.Println("Building dlm and the flash sale ...")
+	fmt.Println("Building dlm and the flash sale before the first act ...")
 	if err := d.build(ctx); err != nil {
 		return err
 	}
+	began := time.Now()
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("not done after %v", timeout))
+	defer cancel()
 	if d.locks, err = sqlitelock.NewLockManager(d.file(), nil, nil); err != nil {
 		return err
 	}
@@ -120,35 +114,25 @@ func (d *demo) show(ctx context.Context) (err error) {
 	for i, act := range []func(context.Context) error{d.turns, d.deaths, d.flashSale} {
 		fmt.Printf("\nAct %d: ", i+1)
 		if err := act(ctx); err != nil {
-			return err
+			return cmp.Or(context.Cause(ctx), err)
 		}
 	}
 	fmt.Println()
 	if err := d.table.print(os.Stdout); err != nil {
 		return err
 	}
-	fmt.Printf("\n%.0f seconds in all. No server was needed: the locks were in one file.\n", time.Since(began).Seconds())
+	fmt.Printf("\nThe acts took %.0f seconds. No server was needed: the locks were in one file.\n", time.Since(began).Seconds())
 	return d.table.failed()
 }
 
-// build builds the dlm command and the flash sale.
+// build builds the flash sale, and the dlm command without the stores that the
+// demo does not use.
 func (d *demo) build(ctx context.Context) error {
-	var out bytes.Buffer
-	cmd := procs.Command(ctx, "go", "list", "-m", "-f", "{{.Dir}}", "github.com/go-dlm/dlm/examples")
-	cmd.Stdout = &out
+	cmd := procs.Command(ctx, "go", "build", "-buildvcs=false", "-tags=no_consul,no_etcd,no_postgres,no_redis,no_zk",
+		"-o", d.programs+string(filepath.Separator),
+		"github.com/go-dlm/dlm/cmd/dlm", "github.com/go-dlm/dlm/examples/flashsale")
 	if err := cmd.Run(); err != nil {
-		return fmt.Errorf("go list: %w; run the demo from within the source tree", err)
-	}
-	examples := strings.TrimSpace(out.String())
-	for _, dir := range []string{
-		filepath.Join(examples, "..", "cmd", "dlm"),
-		filepath.Join(examples, "flashsale"),
-	} {
-		// The version that is stamped into a program is of no use here.
-		cmd := procs.Command(ctx, "go", "build", "-C", dir, "-buildvcs=false", "-o", d.programs+string(filepath.Separator), ".")
-		if err := cmd.Run(); err != nil {
-			return fmt.Errorf("go build in %s: %w", dir, err)
-		}
+		return fmt.Errorf("go build: %w; run the demo from within the source tree", err)
 	}
 	return nil
 }
