@@ -43,6 +43,8 @@ type daemon struct {
 	who  *account
 	dir  string
 	port int
+	// extraPorts are further reserved ports, such as those for peers.
+	extraPorts []int
 	// argv returns the arguments, and ready what it takes to be ready.
 	argv  func() []string
 	ready func(context.Context) error
@@ -56,17 +58,8 @@ type daemon struct {
 // end. prepare fills the folder.
 func (d *daemon) begin(prepare func() error) {
 	d.tb.Helper()
-	root, err := os.MkdirTemp("", "dlm-servers-")
-	if err != nil {
-		d.tb.Fatalf("servers: %v", err)
-	}
-	d.tb.Cleanup(func() {
-		d.close()
-		if err := os.RemoveAll(root); err != nil {
-			d.tb.Logf("servers: %v", err)
-		}
-	})
-	err = func() error {
+	root := d.tempDir()
+	err := func() error {
 		// Other users must get through to their own folder.
 		if err := os.Chmod(root, 0o755); err != nil {
 			return err
@@ -102,6 +95,30 @@ func (d *daemon) begin(prepare func() error) {
 	}
 }
 
+// tempDir creates a directory. When the test ends, the server is stopped and the
+// directory removed.
+func (d *daemon) tempDir() string {
+	d.tb.Helper()
+	root, err := os.MkdirTemp("", "dlm-servers-")
+	if err != nil {
+		d.tb.Fatalf("servers: %v", err)
+	}
+	d.tb.Cleanup(func() {
+		d.close()
+		if err := os.RemoveAll(root); err != nil {
+			d.tb.Logf("servers: %v", err)
+		}
+	})
+	return root
+}
+
+// probe checks once whether the server is ready.
+func (d *daemon) probe(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, askPatience)
+	defer cancel()
+	return d.ready(ctx)
+}
+
 // launch starts a process and waits until it is ready; if it fails, the process
 // is dead.
 func (d *daemon) launch() error {
@@ -113,9 +130,7 @@ func (d *daemon) launch() error {
 		if p.exited() {
 			return fmt.Errorf("%w: %s", errHopeless, p.death())
 		}
-		ctx, cancel := context.WithTimeout(ctx, askPatience)
-		defer cancel()
-		return d.ready(ctx)
+		return d.probe(ctx)
 	})
 	if err == nil {
 		return nil
@@ -123,7 +138,7 @@ func (d *daemon) launch() error {
 	d.Kill()
 	p.noted.Store(true)
 	out := p.output()
-	if strings.Contains(out, "Address already in use") {
+	if strings.Contains(strings.ToLower(out), "address already in use") {
 		return fmt.Errorf("%w: %s:\n%s", errPortInUse, d.Addr(), out)
 	}
 	return fmt.Errorf("%s on %s: %w; its last output:\n%s", d.what, d.Addr(), err, out)
@@ -149,6 +164,9 @@ func (d *daemon) spawn() (*process, error) {
 func (d *daemon) close() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if d.closed {
+		return
+	}
 	d.closed = true
 	if p := d.proc; p != nil {
 		killTree(p)
@@ -157,6 +175,9 @@ func (d *daemon) close() {
 		}
 	}
 	givePort(d.port)
+	for _, port := range d.extraPorts {
+		givePort(port)
+	}
 }
 
 // killTree kills a process with all its descendants, paused or not, and waits
