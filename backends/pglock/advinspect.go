@@ -108,12 +108,12 @@ func (a *Advisory) ForceRelease(ctx context.Context, key string, token int64) ([
 			left = left[1:]
 			continue
 		case time.Now().After(end):
-			return nil, fmt.Errorf("pglock: the holder %q does not give up; its session is process %d of the server", left[0].Owner, pid)
+			return nil, fmt.Errorf("pglock: the holder %q does not respond; SELECT pg_terminate_backend(%d) ends its session and all its locks", left[0].Owner, pid)
 		}
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():
-			return nil, fmt.Errorf("pglock: the holder has not given up yet: %w", ctx.Err())
+			return nil, fmt.Errorf("pglock: the holder has not released the lock yet: %w", ctx.Err())
 		}
 		pause = min(2*pause, forcePause)
 	}
@@ -177,9 +177,9 @@ func (c *check) session(ctx context.Context) {
 	e, _ := errors.AsType[*ServerError](err)
 	switch {
 	case err == nil:
-		c.ok(checkPooling, "the session is the backend's own")
+		c.ok(checkPooling, "the backend has its own server session")
 	case e != nil && e.Problem == ProblemPooling:
-		c.add(checkPooling, driver.SeverityCritical, e.Detail, "connect to the server itself, or to a pool in session mode")
+		c.add(checkPooling, driver.SeverityCritical, e.Detail, "connect directly, or use session pooling")
 	default:
 		c.failed(err)
 	}

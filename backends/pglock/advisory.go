@@ -86,6 +86,7 @@ type Advisory struct {
 	// former is the number of the session that was lost, until there is another.
 	former    int64
 	failures  int
+	dialErr   error     // of the last attempt
 	retry     time.Time // when the next attempt is due
 	keys      map[int64]*advKey
 	grants    map[int64]*advGrant  // by token
@@ -205,22 +206,22 @@ func (o *Options) number(key string) int64 {
 }
 
 // advStatements are what the backend asks the server. The first parameter of each
-// is the number of the session.
+// is the number of the session; flush has none.
 type advStatements struct {
 	acquire, release, withdraw, wake, undo, held, force, list, beat, sweep *statement
-	acquireMany, forgetMany, unlockMany, wakeMany                          *statement
+	acquireMany, forgetMany, unlockMany, wakeMany, flush                   *statement
 }
 
 func (s *advStatements) all() []*statement {
 	return []*statement{
 		s.acquire, s.release, s.withdraw, s.wake, s.undo, s.held, s.force, s.list, s.beat, s.sweep,
-		s.acquireMany, s.forgetMany, s.unlockMany, s.wakeMany,
+		s.acquireMany, s.forgetMany, s.unlockMany, s.wakeMany, s.flush,
 	}
 }
 
 func (o *Options) advStatements() advStatements {
 	st := func(name, text string) *statement {
-		return &statement{"dlm_adv_" + name, strings.NewReplacer("FUNCTION", o.name("adv_"+name+"_v1"),
+		return &statement{name: "dlm_adv_" + name, sql: strings.NewReplacer("FUNCTION", o.name("adv_"+name+"_v1"),
 			"HOLDS", o.name("adv_holds"), "TICKETS", o.name("adv_tickets"), "NUMBERS", literal(o.name("adv_numbers")),
 			"WAKE", o.name("adv_wake_v1")).Replace(text)}
 	}
@@ -236,7 +237,9 @@ func (o *Options) advStatements() advStatements {
 			FROM FUNCTION($1::bigint, $2::bigint, $3::bytea, $4::bigint) a`),
 		list: st("list", `SELECT encode(a.key, 'hex'), a.what, encode(a.owner, 'hex'), a.number, a.mode, a.age
 			FROM FUNCTION($1::bigint, $2::bigint, $3::bytea, CASE WHEN $4::bytea = '' THEN NULL ELSE $4::bytea END, $5::bytea, $6::bigint) a`),
-		beat:  st("beat", `SELECT (current_setting('dlm_adv.session', true) = $1::bigint::text)::text`),
+		beat: st("beat", `SELECT (current_setting('dlm_adv.session', true) = $1::bigint::text)::text,
+			current_setting('transaction_read_only')`),
+		flush: &statement{name: "dlm_adv_flush", sql: o.drawSQL(walInterval)},
 		sweep: st("sweep", `SELECT FUNCTION($1::bigint)`),
 		// Lists of keys of which nobody is known to hold one or to wait for it. It does not see
 		// who has taken a key and given it up since it began: his row then goes a moment after
@@ -262,14 +265,6 @@ func (o *Options) advStatements() advStatements {
 		wakeMany: st("wake_many", `SELECT WAKE($1::bigint, s.number)
 			FROM (SELECT DISTINCT s.number FROM TICKETS s WHERE s.number = ANY (string_to_array($2::text, ',')::bigint[])) s`),
 	}
-}
-
-// neededForAdvisory are the rights that advisory locks need.
-var neededForAdvisory = []need{
-	{"meta", "SELECT"},
-	{"adv_holds", "SELECT INSERT UPDATE DELETE"},
-	{"adv_tickets", "SELECT INSERT UPDATE DELETE"},
-	{"adv_numbers", "USAGE"},
 }
 
 // Properties implements [driver.Backend].
@@ -382,7 +377,7 @@ func (a *Advisory) turn(ctx context.Context, key string, purpose advPurpose) (*a
 	if a.ctx.Err() != nil {
 		return nil, driver.ErrClosed
 	}
-	return nil, fmt.Errorf("%w: pglock: an earlier request for the key is not answered: %w", driver.ErrNotApplied, ctx.Err())
+	return nil, fmt.Errorf("%w: pglock: waiting for the response to an earlier request for the key: %w", driver.ErrNotApplied, ctx.Err())
 }
 
 // pass gives the turn back, and the last who had it gives it to the next.
@@ -476,7 +471,7 @@ func (a *Advisory) Acquire(ctx context.Context, req driver.Request) (driver.Leas
 		return driver.Lease{}, err
 	}
 	if req.Limit > 1 {
-		return driver.Lease{}, fmt.Errorf("%w: %w: pglock: several permits as advisory locks", driver.ErrInvalid, errors.ErrUnsupported)
+		return driver.Lease{}, fmt.Errorf("%w: %w: pglock: advisory mode has no semaphores; use table mode", driver.ErrInvalid, errors.ErrUnsupported)
 	}
 	if _, err := a.ready(ctx); err != nil {
 		return driver.Lease{}, err
@@ -512,7 +507,7 @@ func (a *Advisory) acquire(ctx context.Context, k *advKey, req driver.Request, s
 	g, t := k.grants[req.Owner], k.tickets[req.Owner]
 	if g != nil && g.mode != req.Mode || t != nil && t.mode != req.Mode {
 		a.mu.Unlock()
-		return driver.Lease{}, invalidf("the owner is on key %q in another mode", req.Key)
+		return driver.Lease{}, invalidf("the owner holds or waits for key %q in another mode", req.Key)
 	}
 	if g != nil {
 		g.claim()
@@ -599,6 +594,7 @@ func (a *Advisory) acquire(ctx context.Context, k *advKey, req driver.Request, s
 
 // granted notes what the server has granted.
 func (a *Advisory) granted(s *advSession, k *advKey, req driver.Request, token int64, start time.Time) (driver.Lease, error) {
+	err := s.makeDurable(token)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if s.over {
@@ -609,6 +605,9 @@ func (a *Advisory) granted(s *advSession, k *advKey, req driver.Request, token i
 	}
 	g := &advGrant{k: k, owner: req.Owner, token: token, mode: req.Mode, manager: req.Manager}
 	k.grants[g.owner], a.grants[g.token] = g, g
+	if err != nil {
+		return driver.Lease{}, err // the caller retries or withdraws the grant
+	}
 	return s.lease(req.Key, req.Owner, req.Mode, token, req.TTL, start), nil
 }
 
@@ -639,7 +638,7 @@ func unconfirmed(begun bool, err error) error {
 	if !begun || !errors.Is(err, driver.ErrNotApplied) && !errors.Is(err, driver.ErrInvalid) {
 		return err
 	}
-	return fmt.Errorf("pglock: %w about what was begun: %v", errNoReply, err)
+	return fmt.Errorf("pglock: the request may be partly applied: %s", reason(err))
 }
 
 // held is the refusal for an owner of this backend by another one. The mutex is
@@ -656,6 +655,9 @@ func (k *advKey) held() *driver.HeldError {
 
 // again answers an owner who has the key.
 func (a *Advisory) again(s *advSession, g *advGrant, req driver.Request, start time.Time) (driver.Lease, error) {
+	if err := s.makeDurable(g.token); err != nil {
+		return driver.Lease{}, err
+	}
 	if err := s.beat(a.ctx); err != nil {
 		return driver.Lease{}, err
 	}

@@ -253,6 +253,7 @@ func TestAdvisoryOrphanIsClaimedInTime(t *testing.T) {
 			t.Fatal(err)
 		}
 		g := &advGrant{k: k, owner: "a", token: 7}
+		a.session.ceiling.value = g.token
 		a.mu.Lock()
 		k.grants["a"], a.grants[7] = g, g
 		a.orphaned(driver.Lease{Key: "k", Owner: "a", Token: 7, TTL: time.Millisecond})

@@ -32,7 +32,7 @@ const (
 )
 
 var (
-	errSilent = errors.New("pglock: the server does not answer")
+	errSilent = errors.New("pglock: the server does not respond")
 	errLeft   = errors.New("pglock: the backend was closed")
 )
 
@@ -43,10 +43,11 @@ const stateClaim = "DL002"
 // grants and tickets of a backend belong to one, and end with it. It never comes
 // back; the next one has another number.
 type advSession struct {
-	a      *Advisory
-	w      *wire
-	number int64
-	over   bool // guarded by Advisory.mu
+	a       *Advisory
+	w       *wire
+	number  int64
+	over    bool // guarded by Advisory.mu
+	ceiling tokenCeiling
 	// taking and giving are of what is simply free, or held alone.
 	taking, giving *advSharer
 }
@@ -83,7 +84,7 @@ func (a *Advisory) ready(ctx context.Context) (*advSession, error) {
 			a.mu.Unlock()
 			return s, nil
 		}
-		d := a.dialing
+		d, lastErr := a.dialing, a.dialErr
 		if d == nil {
 			d = &dialing{done: make(chan struct{})}
 			a.dialing = d
@@ -96,6 +97,9 @@ func (a *Advisory) ready(ctx context.Context) (*advSession, error) {
 				return nil, d.err
 			}
 		case <-ctx.Done():
+			if errors.Is(lastErr, driver.ErrNotApplied) {
+				return nil, fmt.Errorf("%w; reconnecting: %w", lastErr, ctx.Err())
+			}
 			return nil, fmt.Errorf("%w: pglock: not connected: %w", driver.ErrNotApplied, ctx.Err())
 		}
 	}
@@ -118,7 +122,7 @@ func (a *Advisory) begin(d *dialing) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	defer close(d.done)
-	a.dialing = nil
+	a.dialing, a.dialErr = nil, err
 	switch {
 	case a.ended:
 		d.err = driver.ErrClosed
@@ -160,11 +164,7 @@ func (a *Advisory) connect() (s *advSession, err error) {
 		}
 		hangUp(conn)
 	}
-	err = a.opts.classify(err)
-	if errors.Is(err, driver.ErrInvalid) || errors.Is(err, driver.ErrNotApplied) {
-		return nil, err
-	}
-	return nil, fmt.Errorf("%w: %w", driver.ErrNotApplied, err)
+	return nil, notApplied(a.opts.classify(err))
 }
 
 // asks makes statements on a connection that nothing else uses.
@@ -198,12 +198,12 @@ func (a *Advisory) enlist(ctx context.Context, conn *pgx.Conn) (*advSession, err
 	f.text() // the isolation level is set below
 	pid := f.int()
 	if f.text() == "true" || f.text() == "on" {
-		return nil, passing(ProblemReadOnly, nil, "the server is a standby, or default_transaction_read_only is on")
+		return nil, readOnlyError(nil)
 	}
 	if err := a.opts.version(ctx, ask); err != nil {
 		return nil, err
 	}
-	if err := a.opts.rights(ctx, ask, neededForAdvisory); err != nil {
+	if err := a.opts.checkPrivileges(ctx, ask, advisoryPrivileges); err != nil {
 		return nil, err
 	}
 	if pid != int64(conn.PgConn().PID()) {
@@ -251,7 +251,6 @@ func (a *Advisory) sessionSettings() string {
 		value any
 	}{
 		{"default_transaction_isolation", "read committed"},
-		{"default_transaction_read_only", "off"},
 		{"statement_timeout", 0},
 		{"idle_in_transaction_session_timeout", 0},
 		{"idle_session_timeout", 0},
@@ -289,9 +288,9 @@ func (a *Advisory) claim(ctx context.Context, ask asker, number int64) error {
 	if len(cells) != 1 || string(cells[0][0]) != own {
 		return errShared("another backend has used the same session")
 	}
-	// Tokens must not fall after a crash: the sequence is written ahead, seldom.
+	// makeDurable needs synchronous commits, also after a configuration reload.
 	if _, err := ask(ctx, a.sessionSettings()+`;
-		SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off';
+		SELECT set_config('synchronous_commit', coalesce(nullif(current_setting('synchronous_commit'), 'off'), 'on'), false);
 		SELECT pg_advisory_lock(`+own+`); LISTEN dlm_s`+own); err != nil && !errors.Is(err, errStrange) {
 		return err
 	}
@@ -310,12 +309,16 @@ func (a *Advisory) claim(ctx context.Context, ask asker, number int64) error {
 		}
 	}
 	_, err = ask(ctx, "SELECT "+a.opts.name("adv_sweep_v1")+"("+own+")")
+	if err != nil {
+		return err
+	}
+	_, err = ask(ctx, a.opts.drawSQL(tokenGap))
 	return err
 }
 
 func errShared(detail string) error {
-	return problem(ProblemPooling, nil, "%s: a pooler in transaction mode stands before the server, behind which advisory locks "+
-		"are everybody's; connect to the server itself, or to a pool in session mode", detail)
+	return problem(ProblemPooling, nil, "%s: advisory locks do not work through a pooler in transaction mode; "+
+		"connect directly, or use session pooling", detail)
 }
 
 // pinned looks whether a pooler gives us a session of our own. In transaction mode
@@ -350,14 +353,14 @@ func (a *Advisory) pinned(ctx context.Context, conn *pgx.Conn, pid int64) error 
 			return ctx.Err()
 		}
 		if theirs == pid {
-			return errShared("somebody else was given the same session")
+			return errShared("another client was given the same session")
 		}
 		ours, err := number(ctx, conn, "SELECT pg_backend_pid()")
 		if err != nil {
 			return err
 		}
 		if ours != pid {
-			return errShared(fmt.Sprintf("the session was %d and is %d", pid, ours))
+			return errShared(fmt.Sprintf("the server process changed from %d to %d", pid, ours))
 		}
 		if _, err := asks(other)(brief, "COMMIT"); err != nil {
 			return ctx.Err()
@@ -431,8 +434,12 @@ func (s *advSession) askWithin(ctx context.Context, st *statement, args ...any) 
 
 // check looks at an answer.
 func (s *advSession) check(list []row, err error) ([]row, error) {
-	if state(err) == stateClaim {
+	switch state(err) {
+	case stateClaim:
 		err = errShared("the session has changed")
+		s.w.fail(err)
+	case stateReadOnly:
+		err = readOnlyError(err)
 		s.w.fail(err)
 	}
 	return list, s.a.opts.classify(err)
@@ -442,6 +449,17 @@ func (s *advSession) check(list []row, err error) ([]row, error) {
 func (s *advSession) beat(ctx context.Context) error {
 	list, err := s.askWithin(ctx, s.a.st.beat)
 	if err != nil {
+		return err
+	}
+	return s.checkHeartbeat(list)
+}
+
+// checkHeartbeat ends the session if it is not ours or if the server is read-only.
+// After a switchover, locks on the old primary exclude nobody on the new one.
+func (s *advSession) checkHeartbeat(list []row) error {
+	if len(list) == 1 && len(list[0]) == 2 && string(list[0][1]) == "on" {
+		err := readOnlyError(nil)
+		s.w.fail(err)
 		return err
 	}
 	return s.ours(list)
@@ -480,7 +498,7 @@ func (s *advSession) lease(key, owner string, mode driver.Mode, token int64, ttl
 	return l
 }
 
-// watch has the session tried when it is quiet, and ends it if the server does not
+// watch sends heartbeats, and ends the session if the server does not
 // answer for half of the time-out. Time in which this process did not run counts as
 // one tick, since the answer may have come meanwhile.
 func (s *advSession) watch() {
@@ -490,7 +508,7 @@ func (s *advSession) watch() {
 	defer tick.Stop()
 	var waiting, beat *reply
 	var ticks int
-	swept := time.Now()
+	swept, lastBeat := time.Now(), time.Now()
 	for {
 		select {
 		case <-s.w.quit:
@@ -501,7 +519,7 @@ func (s *advSession) watch() {
 			select {
 			case <-beat.done:
 				if beat.err == nil {
-					_ = s.ours(beat.rows) // which ends the session otherwise
+					_ = s.checkHeartbeat(beat.rows) // which ends the session otherwise
 				}
 				beat = nil
 			default:
@@ -517,8 +535,8 @@ func (s *advSession) watch() {
 		default:
 			ticks++
 		}
-		if beat == nil && oldest == nil && time.Since(s.w.quietSince()) >= min(quiet, a.timeout/8) {
-			beat = s.start(a.st.beat)
+		if beat == nil && time.Since(lastBeat) >= min(quiet, a.timeout/8) {
+			beat, lastBeat = s.start(a.st.beat), time.Now()
 		}
 		if time.Since(swept) >= sweepPause {
 			swept = time.Now()

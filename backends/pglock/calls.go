@@ -23,20 +23,23 @@ const (
 )
 
 // errNoReply says that a statement was given up after it had been sent.
-var errNoReply = errors.New("no reply yet")
+var errNoReply = errors.New("no response from the server")
 
 // calls makes statements. They end with their contexts, but the connection does
 // not: a driver that is told to stop closes the connection, while the server may
 // still be about to carry the statement out, so that an acquisition would come
 // behind its withdrawal and be granted to nobody. So a statement is left to end
 // by itself, out of sight of its caller, and a withdrawal waits for those of the
-// same owner. What breaks by itself or takes longer than adriftPatience may still
-// come late; it then ends with its TTL, or with its ticket.
+// same owner. The server skips an acquisition that arrives later than that; see
+// withExpiry.
 type calls struct {
 	db     database
 	opts   *Options
 	ctx    context.Context // ends when the backend is closed
 	cancel context.CancelFunc
+	clock  serverClock
+	// dedicated provides connections that only renewals use. It may be nil.
+	dedicated connector
 	// renewing takes connections for renewals, from whoever has got one for something else.
 	renewing chan session
 	isSaving atomic.Bool // for the next renewal
@@ -78,15 +81,6 @@ func (c *calls) do(ctx context.Context, owner string, st *statement, args ...any
 	return c.on(ctx, s, owner, st, args...)
 }
 
-// renew is do for renewals.
-func (c *calls) renew(ctx context.Context, st *statement, args ...any) ([]row, error) {
-	s, err := c.connectFirst(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return c.on(ctx, s, "", st, args...)
-}
-
 // doAll is do for several owners.
 func (c *calls) doAll(ctx context.Context, owners []string, st *statement, args ...any) ([]row, error) {
 	s, err := c.connect(ctx)
@@ -122,13 +116,13 @@ func (c *calls) make(ctx context.Context, s session, k *call, st *statement, arg
 
 // ask makes a statement without parameters.
 func (c *calls) ask(ctx context.Context, text string) ([]row, error) {
-	return c.do(ctx, "", &statement{"", text})
+	return c.do(ctx, "", &statement{sql: text})
 }
 
 // connect takes a connection out of the pool, unless a renewal waits for one.
 func (c *calls) connect(ctx context.Context) (session, error) {
 	for {
-		s, err := c.take(ctx)
+		s, err := c.take(ctx, c.db.connect)
 		if err != nil {
 			return nil, err
 		}
@@ -152,7 +146,7 @@ func (c *calls) connectFirst(ctx context.Context) (session, error) {
 	}
 	taken := make(chan result)
 	go func() {
-		s, err := c.take(taking)
+		s, err := c.take(taking, c.db.connect)
 		select {
 		case taken <- result{s, err}:
 		case <-taking.Done():
@@ -197,13 +191,13 @@ func noConnection(err error) error {
 
 // take takes a connection out of the pool. A panic of what the user has hooked into
 // that is an error.
-func (c *calls) take(ctx context.Context) (s session, err error) {
+func (c *calls) take(ctx context.Context, connect connector) (s session, err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			s, err = nil, fmt.Errorf("%w: pglock: the driver panicked: %v", driver.ErrNotApplied, p)
 		}
 	}()
-	s, err = c.db.connect(ctx)
+	s, err = connect(ctx)
 	if err != nil {
 		if over := ended(ctx, err); over != nil {
 			return nil, noConnection(over)
@@ -225,10 +219,16 @@ func (c *calls) query(ctx context.Context, s session, st *statement, args []any)
 			err = fmt.Errorf("pglock: the driver panicked: %v", p)
 		}
 	}()
+	if st.expires {
+		args = append(args, c.clock.expiry())
+	}
 	rows, err = s.query(ctx, st, args)
 	if state(err) == stateIsolation {
 		c.db.careful()
 		rows, err = s.query(ctx, st, args)
+	}
+	if state(err) == stateReadOnly {
+		s.discard() // after a switchover, only a new connection reaches the new primary
 	}
 	return rows, c.opts.classify(err)
 }
@@ -291,7 +291,7 @@ func (c *calls) await(ctx context.Context, owner string) error {
 		select {
 		case <-ahead.done:
 		case <-ctx.Done():
-			return fmt.Errorf("%w: pglock: an earlier request is not answered: %w", driver.ErrNotApplied, ctx.Err())
+			return fmt.Errorf("%w: pglock: waiting for the response to an earlier request: %w", driver.ErrNotApplied, ctx.Err())
 		}
 	}
 }

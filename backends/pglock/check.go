@@ -30,6 +30,7 @@ const (
 	checkTimeouts      = "timeouts"
 	checkClock         = "clock"
 	checkCapacity      = "capacity"
+	checkRenewals      = "renewals"
 )
 
 const (
@@ -64,7 +65,7 @@ const settingsSQL = `SELECT coalesce(host(inet_server_addr()) || ':' || inet_ser
 	current_setting('synchronous_commit'), current_setting('synchronous_standby_names'),
 	(SELECT count(*) FROM pg_stat_replication), current_setting('default_transaction_isolation'),
 	(SELECT setting FROM pg_settings WHERE name = 'statement_timeout'),
-	pg_backend_pid(), (SELECT count(*) FROM pg_stat_ssl WHERE pid = pg_backend_pid() AND ssl)`
+	pg_backend_pid(), (SELECT count(*) FROM pg_stat_ssl WHERE pid = pg_backend_pid() AND ssl), current_user::text`
 
 // Check implements [driver.Checker]. It needs no rights beyond those that locks
 // need.
@@ -81,11 +82,15 @@ func (b *backend) Check(ctx context.Context) ([]driver.Finding, error) {
 			return nil, 0, err
 		}
 		pid := s.pid()
-		rows, err := b.calls.on(ctx, s, "", &statement{"", text})
+		rows, err := b.calls.on(ctx, s, "", &statement{sql: text})
 		return rows, pid, err
 	}}
 	if d, ok := b.calls.db.(*pgxDatabase); ok {
 		c.patient = d.pool.Config().ConnConfig.ConnectTimeout <= 0
+	}
+	if d, ok := b.calls.db.(*sqlDatabase); ok && b.opts.RenewalDB == nil && d.db.Stats().MaxOpenConnections > 0 {
+		c.add(checkRenewals, driver.SeverityWarning,
+			"renewals share a bounded database/sql pool: locks can expire while the application uses all its connections", renewalDBHint)
 	}
 	return c.findAll(ctx)
 }
@@ -124,7 +129,7 @@ func (c *check) run(ctx context.Context) {
 		return
 	}
 	took := time.Since(began)
-	if len(rows) != 1 || len(rows[0]) != 14 {
+	if len(rows) != 1 || len(rows[0]) != 15 {
 		c.failed(errStrange)
 		return
 	}
@@ -134,27 +139,27 @@ func (c *check) run(ctx context.Context) {
 	standby, readOnly := f.text() == "true", f.text() == "on"
 	fsync, pages, commit, names, replicas := f.text(), f.text(), f.text(), f.text(), f.int()
 	isolation, statement := f.text(), f.int()
-	serverPid, ssl := f.int(), f.int()
+	serverPid, ssl, role := f.int(), f.int(), f.text()
 
 	how := "without TLS"
 	if ssl > 0 {
 		how = "over TLS"
 	}
-	c.ok(checkConnection, "answers within %v, %s", took.Round(100*time.Microsecond), how)
+	c.ok(checkConnection, "responds in %v, %s", took.Round(100*time.Microsecond), how)
 	if number < oldest {
 		c.add(checkVersion, driver.SeverityCritical, fmt.Sprintf("PostgreSQL %s, must be %d or later", version, oldest/10000),
-			"update the server")
+			"upgrade the server")
 		return
 	}
 	c.ok(checkVersion, "PostgreSQL %s", version)
 	switch {
 	case standby:
 		c.add(checkRole, driver.SeverityCritical, "a standby: locks cannot be taken here",
-			"use the address of the primary; in a URL name all servers and add target_session_attrs=read-write")
+			"use the address of the primary, or list all hosts in the URL and add target_session_attrs=read-write")
 		return
 	case readOnly:
 		c.add(checkRole, driver.SeverityCritical, "default_transaction_read_only is on: locks cannot be taken",
-			"ALTER ROLE … SET default_transaction_read_only = off, and see whether the server or the database has it on for a reason")
+			"connect to the current primary; if this is the primary, turn default_transaction_read_only off")
 		return
 	}
 	c.ok(checkRole, "a primary")
@@ -169,11 +174,12 @@ func (c *check) run(ctx context.Context) {
 		}
 		c.timeouts(time.Duration(statement) * time.Millisecond)
 	} else {
+		c.durability(fsync, pages, "on") // the session turns synchronous_commit on
 		c.failover(replicas)
 		c.capacity(ctx)
 	}
 	c.clock(ctx)
-	if !c.schema(ctx) {
+	if !c.schema(ctx, role) {
 		return
 	}
 	if c.advisory != nil {
@@ -184,11 +190,11 @@ func (c *check) run(ctx context.Context) {
 	pooled := pid != 0 && int64(pid) != serverPid
 	switch {
 	case pooled:
-		c.ok(checkPooling, "a pooler stands before the server: statements are not prepared")
+		c.ok(checkPooling, "connected through a pooler: statements are not prepared")
 	case pid != 0:
-		c.ok(checkPooling, "no pooler stands before the server")
+		c.ok(checkPooling, "connected directly, without a pooler")
 	default:
-		c.add(checkPooling, driver.SeverityUnknown, "whether a pooler stands before the server cannot be found out through database/sql", "")
+		c.add(checkPooling, driver.SeverityUnknown, "a pooler cannot be detected through database/sql", "")
 	}
 	c.notifications(ctx)
 }
@@ -202,18 +208,18 @@ func (c *check) failed(err error) {
 	cause := reason(err)
 	switch {
 	case problem == ProblemAuth:
-		c.add(checkAuth, driver.SeverityCritical, "the server does not let the user in: "+cause,
+		c.add(checkAuth, driver.SeverityCritical, "authentication failed: "+cause,
 			"check user and password, and the lines of pg_hba.conf for this user, database and address")
 	case problem == ProblemTLS:
-		c.add(checkTLS, driver.SeverityCritical, "client and server do not agree on TLS: "+cause,
-			"set sslmode as the server has it, and sslrootcert to whoever has signed its certificate")
+		c.add(checkTLS, driver.SeverityCritical, "TLS negotiation failed: "+cause,
+			"set sslmode to match the server, and sslrootcert to its CA certificate")
 	case problem == ProblemNotPostgres:
-		c.add(checkProduct, driver.SeverityCritical, "what answers is no PostgreSQL server: "+cause, "check host and port")
+		c.add(checkProduct, driver.SeverityCritical, "the server does not speak the PostgreSQL protocol: "+cause, "check host and port")
 	case problem == ProblemDatabase:
 		c.add(checkDatabase, driver.SeverityCritical, "there is no such database: "+cause, "create it, or name another one")
 	case errors.Is(err, context.DeadlineExceeded):
-		c.add(checkConnection, driver.SeverityCritical, "no answer in time: "+cause,
-			"check that the server runs and is not stopped, that no firewall is between, and that the pool has connections left")
+		c.add(checkConnection, driver.SeverityCritical, "timed out: "+cause,
+			"check that the server is running, that no firewall blocks it, and that the pool has free connections")
 	default:
 		c.add(checkConnection, driver.SeverityCritical, "the server cannot be reached or used: "+cause,
 			"check that the server runs, that host and port are right, and what its log says")
@@ -240,10 +246,10 @@ func (c *check) durability(fsync, pages, commit string) {
 			"fsync = on and full_page_writes = on in postgresql.conf")
 	case commit == "off":
 		c.add(checkDurability, driver.SeverityWarning,
-			"synchronous_commit is off: a crash of the server forgets the last locks, and grants them again while their holders still work",
+			"synchronous_commit is off: a crash of the server loses the latest locks, and grants them again while their holders still work",
 			"ALTER ROLE … SET synchronous_commit = on for the user that takes locks")
 	default:
-		c.ok(checkDurability, "commits are on the server's disk before they are answered")
+		c.ok(checkDurability, "commits are flushed to disk")
 	}
 }
 
@@ -253,24 +259,24 @@ func (c *check) replicas(commit, names string, count int64) {
 		c.ok(checkReplicas, "commits wait for replicas: synchronous_standby_names is %q", names)
 	case count > 0:
 		c.add(checkReplicas, driver.SeverityWarning,
-			fmt.Sprintf("%d replicas are connected, and commits do not wait for them: a failover forgets the last locks, "+
+			fmt.Sprintf("%d replicas are connected, and commits do not wait for them: a failover loses the latest locks, "+
 				"and grants them again while their holders still work", count),
-			"set synchronous_standby_names, and see to it that only a replica named there is promoted")
+			"set synchronous_standby_names, and promote only a replica named there")
 	default:
-		c.ok(checkReplicas, "none are seen")
+		c.ok(checkReplicas, "no replicas are connected")
 	}
 }
 
 // failover says what becomes of advisory locks, which no replica knows.
 func (c *check) failover(replicas int64) {
 	if replicas == 0 {
-		c.ok(checkReplicas, "none are seen")
+		c.ok(checkReplicas, "no replicas are connected")
 		return
 	}
 	c.add(checkReplicas, driver.SeverityWarning,
-		fmt.Sprintf("%d replicas are connected, and know nothing of advisory locks: a failover forgets all of them, "+
-			"and grants them again before their holders have noticed, if they are cut off", replicas),
-		"use locks in tables if there are failovers, or let the resource check the token")
+		fmt.Sprintf("%d replicas are connected, but advisory locks are not replicated: after a failover or switchover, "+
+			"the new primary can grant a lock before its holder notices the loss", replicas),
+		"use table mode, or check the fencing token at the resource")
 }
 
 // capacity says how many locks there can be.
@@ -278,7 +284,7 @@ func (c *check) capacity(ctx context.Context) {
 	rows, _, err := c.ask(ctx, `SELECT current_setting('max_locks_per_transaction')::bigint *
 		(current_setting('max_connections')::bigint + current_setting('max_prepared_transactions')::bigint)`)
 	if err != nil || len(rows) != 1 {
-		c.add(checkCapacity, driver.SeverityUnknown, "how many locks the server has room for could not be read", "")
+		c.add(checkCapacity, driver.SeverityUnknown, "the size of the server's lock table could not be read", "")
 		return
 	}
 	c.ok(checkCapacity, "the server has room for about %d locks of all kinds and users at a time (max_locks_per_transaction times max_connections)",
@@ -294,11 +300,11 @@ func (c *check) timeouts(statement time.Duration) {
 	}
 	if c.patient {
 		c.add(checkTimeouts, driver.SeverityWarning,
-			"connect_timeout is not set: while the server lets nobody in, the pool is blocked for minutes, and locks can be lost",
-			"set connect_timeout in the URL, or ConnConfig.ConnectTimeout, to 5 seconds or so")
+			"connect_timeout is not set: an unresponsive server blocks the pool for minutes, and locks can be lost",
+			"set connect_timeout in the URL, or ConnConfig.ConnectTimeout, to about 5 seconds")
 		return
 	}
-	c.ok(checkTimeouts, "statement_timeout and connect_timeout leave room")
+	c.ok(checkTimeouts, "statement_timeout and connect_timeout are suitable")
 }
 
 // clock compares the clocks, on which locks do not depend.
@@ -315,56 +321,19 @@ func (c *check) clock(ctx context.Context) {
 	c.ok(checkClock, "%v ahead of this machine's, give or take %v, which locks do not depend on", offset, half.Round(100*time.Microsecond))
 }
 
-// schema returns false if there are no tables that can be used.
-func (c *check) schema(ctx context.Context) bool {
-	ask := func(ctx context.Context, text string) ([]row, error) {
-		rows, _, err := c.ask(ctx, text)
-		return rows, err
-	}
-	rights := needed
-	if c.advisory != nil {
-		rights = neededForAdvisory
-	}
-	err := c.opts.version(ctx, ask)
-	if err == nil {
-		c.ok(checkSchema, "the tables in %s have version %d", quote(c.opts.Schema), SchemaVersion)
-		if err = c.opts.rights(ctx, ask, rights); err == nil {
-			c.ok(checkRights, "the user has all rights that locks need")
-			return true
-		}
-	}
-	detail := reason(err)
-	if e, ok := errors.AsType[*ServerError](err); ok && e.Detail != "" {
-		detail = e.Detail
-	}
-	switch {
-	case is(err, ProblemNoSchema), is(err, ProblemSchemaVersion):
-		c.add(checkSchema, driver.SeverityCritical, detail,
-			"call pglock.CreateSchema, or carry out the text of pglock.SchemaSQL; with the command, add create_schema=true to the URL once")
-	case is(err, ProblemPermission):
-		c.add(checkRights, driver.SeverityCritical, detail, fmt.Sprintf(
-			"GRANT USAGE ON SCHEMA %s TO the user, GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA %[1]s, "+
-				"and for advisory mode GRANT USAGE ON ALL SEQUENCES IN SCHEMA %[1]s",
-			quote(c.opts.Schema)))
-	default:
-		c.failed(err)
-	}
-	return false
-}
-
 // notifications looks whether the server can still send them.
 func (c *check) notifications(ctx context.Context) {
 	rows, _, err := c.ask(ctx, "SELECT (pg_notification_queue_usage() * 1000)::bigint")
 	if err != nil || len(rows) != 1 {
-		c.add(checkNotifications, driver.SeverityUnknown, "the queue of notifications could not be looked at", "")
+		c.add(checkNotifications, driver.SeverityUnknown, "the usage of the notification queue could not be read", "")
 		return
 	}
 	share := float64((&scanner{row: rows[0]}).int()) / 1000
-	detail := "the queue of notifications is " + strconv.Itoa(int(share*100)) + " % full"
+	detail := "the notification queue is " + strconv.Itoa(int(share*100)) + " % full"
 	if share < queueTight {
 		c.ok(checkNotifications, "%s", detail)
 		return
 	}
 	c.add(checkNotifications, driver.SeverityCritical, detail+": when it is full, no lock can be handed over",
-		"find the session that listens and stays in a transaction (pg_stat_activity), and end it")
+		"find the LISTEN session with an open transaction in pg_stat_activity, and terminate it")
 }

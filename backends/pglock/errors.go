@@ -4,8 +4,10 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	sqldriver "database/sql/driver"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"strings"
 	"time"
@@ -46,6 +48,15 @@ const (
 	// ProblemPooling: the connections go through a pooler, and the driver uses
 	// them in a way that it does not carry.
 	ProblemPooling Problem = "pooling"
+	// ProblemNameCollision: a table or index of the application has a name that
+	// this package needs. Set [Options.Schema] or [Options.Prefix].
+	ProblemNameCollision Problem = "name collision"
+)
+
+// Fixes that both errors and findings suggest.
+const (
+	applyHint     = "run `dlm schema apply` or call pglock.CreateSchema (for a migration tool: `dlm schema print` or pglock.SchemaSQL)"
+	collisionHint = "choose another schema or a prefix (schema= or prefix= in the URL, Options.Schema or Options.Prefix in Go)"
 )
 
 // ServerError says that a call failed because of the server's state or set-up.
@@ -98,6 +109,9 @@ func (e unsentError) Unwrap() error { return e.error }
 // SQLSTATEs that are looked at.
 const (
 	stateIsolation  = "DL001" // of our own functions
+	stateCollision  = "DL003" // of schema.sql
+	stateNoColumn   = "42703"
+	stateNoMemory   = "53200"
 	stateReadOnly   = "25006"
 	stateNoPrepared = "26000"
 	statePrepared   = "42P05"
@@ -136,19 +150,24 @@ func (o *Options) classify(err error) error {
 	// that has broken under a statement.
 	unsent := errors.As(err, new(unsentError)) || pgconn.SafeToRetry(err) || errors.As(err, new(*pgconn.ConnectError))
 	code := state(err)
+	if serverGone(err) {
+		err = &driver.UnreachableError{Err: err}
+	}
 	switch {
 	case strings.HasPrefix(code, "28"):
 		return problem(ProblemAuth, err, "")
 	case code == stateNoDatabase:
 		return problem(ProblemDatabase, err, "")
 	case code == stateNoRight:
-		return problem(ProblemPermission, err, "the user needs what the package's documentation lists under Required server settings")
+		return problem(ProblemPermission, err, "%s", grantHint)
 	case code == stateNoTable, code == stateNoSchema, code == stateNoFunction:
 		return o.noSchema(err)
 	case code == stateReadOnly:
-		return passing(ProblemReadOnly, err, "the server is a standby, or default_transaction_read_only is on")
+		return readOnlyError(err)
+	case code == stateNoMemory:
+		return fmt.Errorf("%w: pglock: %w; if the server's lock table is full, raise max_locks_per_transaction", driver.ErrNotApplied, err)
 	case code == stateNoPrepared, code == statePrepared:
-		return passing(ProblemPooling, err, "connections go through a pooler that does not know prepared statements; "+
+		return passing(ProblemPooling, err, "connections go through a pooler that does not support prepared statements; "+
 			"with pgx through database/sql add default_query_exec_mode=exec to the URL")
 	case code == "57P01", code == "57P02":
 		// The server ends the session. It may say so to a statement that has
@@ -161,6 +180,26 @@ func (o *Options) classify(err error) error {
 		return classifyUnsent(err)
 	}
 	return fmt.Errorf("pglock: %w", err)
+}
+
+// serverGone reports whether the server closed the connection, is shutting down or
+// is starting up.
+func serverGone(err error) bool {
+	code := state(err)
+	return code == "57P01" || code == "57P02" || code == "57P03" || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) ||
+		errors.Is(err, pgconn.ErrConnClosed) || errors.Is(err, sqldriver.ErrBadConn)
+}
+
+func readOnlyError(err error) error {
+	return passing(ProblemReadOnly, err, "the server is a standby, or default_transaction_read_only is on")
+}
+
+// notApplied marks the failure of a step that precedes the actual request.
+func notApplied(err error) error {
+	if errors.Is(err, driver.ErrInvalid) || errors.Is(err, driver.ErrNotApplied) || errors.Is(err, driver.ErrClosed) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", driver.ErrNotApplied, err)
 }
 
 // classifyUnsent says of what kind a failure is by which nothing was sent.
@@ -176,8 +215,7 @@ func classifyUnsent(err error) error {
 
 // noSchema says what is missing and where it comes from.
 func (o *Options) noSchema(err error) error {
-	return problem(ProblemNoSchema, err, "the tables %s and others, or the functions that belong to them, are missing in this database; "+
-		"create them with pglock.CreateSchema, or with the text of pglock.SchemaSQL in your migrations", o.name("meta"))
+	return problem(ProblemNoSchema, err, "the lock tables (%s and others) or their functions are missing; %s", o.name("meta"), applyHint)
 }
 
 // tlsMismatch says that two sides do not agree on TLS.

@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -33,8 +34,8 @@ const (
 )
 
 // errPooled says that no notifications can be had.
-var errPooled = errors.New("pglock: notifications do not arrive, as a pooler in transaction mode stands before the server; " +
-	"waiters look for themselves every Options.PollInterval")
+var errPooled = errors.New("pglock: notifications do not pass through a pooler in transaction mode; " +
+	"waiters poll every Options.PollInterval")
 
 // pooled remembers that no notifications arrive.
 type pooled struct {
@@ -105,13 +106,8 @@ func (b *Backend) listen(ctx context.Context, channel string, handle func(driver
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case err != nil && !conn.IsClosed() && errors.Is(err, context.DeadlineExceeded):
-			err = func() error {
-				ctx, cancel := context.WithTimeout(ctx, quiet)
-				defer cancel()
-				return conn.Ping(ctx)
-			}()
-			if err != nil {
-				return fmt.Errorf("pglock: the listening connection does not answer: %w", err)
+			if err := pingPrimary(ctx, conn); err != nil {
+				return fmt.Errorf("pglock: checking the LISTEN connection: %w", err)
 			}
 		case err != nil:
 			return b.opts.classify(err)
@@ -121,6 +117,18 @@ func (b *Backend) listen(ctx context.Context, channel string, handle func(driver
 			}
 		}
 	}
+}
+
+// pingPrimary fails unless the server responds and is writable. After a switchover,
+// the old primary sends no more notifications.
+func pingPrimary(ctx context.Context, conn *pgx.Conn) error {
+	ctx, cancel := context.WithTimeout(ctx, quiet)
+	defer cancel()
+	rows, err := asks(conn)(ctx, "SHOW transaction_read_only")
+	if slices.Contains(firstColumn(rows), "on") {
+		return readOnlyError(nil)
+	}
+	return err
 }
 
 // notification waits for the next one.
@@ -190,7 +198,7 @@ func (b *Backend) probe(ctx context.Context, conn *pgx.Conn) error {
 	defer func() {
 		_, _ = conn.PgConn().Exec(ctx, "unlisten "+quote(channel)).ReadAll() // it may reach another
 	}()
-	_, err := b.calls.do(ctx, "", &statement{"", "SELECT pg_notify($1::text, $2::text)"}, channel, text)
+	_, err := b.calls.do(ctx, "", &statement{sql: "SELECT pg_notify($1::text, $2::text)"}, channel, text)
 	if err != nil {
 		return err
 	}
@@ -212,7 +220,7 @@ func (b *Backend) probe(ctx context.Context, conn *pgx.Conn) error {
 //
 //	what ticket token ttl mode hex(owner) hex(key)
 func parseEvent(text string) (driver.Event, error) {
-	strange := fmt.Errorf("pglock: strange message %q", text)
+	strange := fmt.Errorf("pglock: unexpected notification %q", text)
 	f := strings.Split(text, " ")
 	if len(f) != 7 {
 		return driver.Event{}, strange

@@ -2,6 +2,7 @@ package pglock
 
 import (
 	"crypto/sha256"
+	"database/sql"
 	"encoding/hex"
 	"fmt"
 	"strings"
@@ -34,6 +35,11 @@ type Options struct {
 	// over database/sql, or while the listening connection is down. Those behind it
 	// look less often. It must be between 10ms and 1m. Defaults to 500ms.
 	PollInterval time.Duration
+	// RenewalDB is a second handle for the same database, which [NewDB] uses only for
+	// renewals. Without it, locks can expire while the application occupies all
+	// connections that SetMaxOpenConns allows. The caller closes it. [New] ignores it
+	// and opens its own renewal connection.
+	RenewalDB *sql.DB
 }
 
 const (

@@ -35,6 +35,7 @@ type backend struct {
 	ended  atomic.Bool
 	// acquiring and releasing are of what is simply granted and given up.
 	acquiring, releasing sharer
+	renewals             renewalPool // unused with database/sql
 }
 
 // Backend keeps locks in a database that it reaches through a pool of pgx. It is
@@ -70,9 +71,9 @@ var (
 	_ driver.Checker       = (*DB)(nil)
 )
 
-// New returns a backend over a pool, which remains the caller's to close. It asks
-// the server nothing yet: what does not do for locks is an error of the first
-// call.
+// New returns a backend over a pool, which the caller closes. It does not contact
+// the server: the first call reports any problem with the setup. Renewals use a
+// separate connection with the pool's configuration, which Close closes.
 func New(pool *pgxpool.Pool, opts *Options) (*Backend, error) {
 	if pool == nil {
 		return nil, invalidf("pool is nil")
@@ -82,7 +83,10 @@ func New(pool *pgxpool.Pool, opts *Options) (*Backend, error) {
 		return nil, err
 	}
 	b := &Backend{pool: pool}
-	b.init(o, newPgxDatabase(pool))
+	d := newPgxDatabase(pool)
+	b.init(o, d)
+	b.renewals.db = d
+	b.calls.dedicated = b.renewals.connect
 	return b, nil
 }
 
@@ -96,8 +100,15 @@ func NewDB(db *sql.DB, opts *Options) (*DB, error) {
 	if err != nil {
 		return nil, err
 	}
+	if o.RenewalDB == db {
+		return nil, invalidf("Options.RenewalDB is db itself, must be a second *sql.DB")
+	}
 	b := &DB{}
-	b.init(o, &sqlDatabase{db: db})
+	d := &sqlDatabase{db: db}
+	b.init(o, d)
+	if o.RenewalDB != nil {
+		b.calls.dedicated = func(ctx context.Context) (session, error) { return d.connectTo(ctx, o.RenewalDB) }
+	}
 	return b, nil
 }
 
@@ -130,20 +141,20 @@ type statements struct {
 func (o *Options) statements() statements {
 	version := func(name string, version int, text string) *statement {
 		function := o.name(name + "_v" + strconv.Itoa(version))
-		return &statement{"dlm_" + name + "_" + o.tag(), strings.ReplaceAll(text, "FUNCTION", function)}
+		return &statement{name: "dlm_" + name + "_" + o.tag(), sql: strings.ReplaceAll(text, "FUNCTION", function)}
 	}
 	st := func(name, text string) *statement { return version(name, 1, text) }
 	return statements{
-		acquire: version("acquire", 2, `SELECT a.status, a.number, encode(a.holder, 'hex'), a.remaining, a.place, a.ticket
+		acquire: withExpiry(10, version("acquire", 2, `SELECT a.status, a.number, encode(a.holder, 'hex'), a.remaining, a.place, a.ticket
 			FROM FUNCTION($1::bytea, $2::bytea, $3::bigint, $4::text, $5::bigint::int, $6::bigint::int, $7::bigint, $8::bigint,
-				nullif($9::bytea, '')) a`),
-		acquireMany: version("acquire_many", 2,
-			`SELECT a.place, a.token FROM FUNCTION($1::text, $2::text, $3::text, $4::text, $5::text, $6::bigint) a`),
-		acquireAll: st("acquire_all", `SELECT a.place, a.status, a.number, encode(a.holder, 'hex'), a.remaining
-			FROM FUNCTION($1::text, $2::text, $3::text, $4::text, $5::text, $6::bigint) a`),
-		resize: st("resize", `SELECT a.status, a.number, encode(a.holder, 'hex'), a.remaining, a.place, a.ticket
+				nullif($9::bytea, '')) a`)),
+		acquireMany: withExpiry(7, version("acquire_many", 2,
+			`SELECT a.place, a.token FROM FUNCTION($1::text, $2::text, $3::text, $4::text, $5::text, $6::bigint) a`)),
+		acquireAll: withExpiry(7, st("acquire_all", `SELECT a.place, a.status, a.number, encode(a.holder, 'hex'), a.remaining
+			FROM FUNCTION($1::text, $2::text, $3::text, $4::text, $5::text, $6::bigint) a`)),
+		resize: withExpiry(11, st("resize", `SELECT a.status, a.number, encode(a.holder, 'hex'), a.remaining, a.place, a.ticket
 			FROM FUNCTION($1::bytea, $2::bytea, $3::bigint, $4::text, $5::bigint::int, $6::bigint::int, $7::bigint, $8::bigint,
-				nullif($9::bytea, ''), $10::bigint::int) a`),
+				nullif($9::bytea, ''), $10::bigint::int) a`)),
 		release:     st("release", `SELECT FUNCTION($1::bytea, $2::bytea, $3::bigint, $4::bigint)`),
 		releaseMany: st("release_many", `SELECT a FROM FUNCTION($1::text, $2::text, $3::text, $4::bigint) a`),
 		extend: st("extend", `SELECT array_to_string(FUNCTION(string_to_array($1::text, ','), string_to_array($2::text, ','),
@@ -184,6 +195,14 @@ func (b *backend) enter(ctx context.Context) error {
 	return b.ready(ctx)
 }
 
+// enterAcquire begins a call whose statement has an expiry time.
+func (b *backend) enterAcquire(ctx context.Context) error {
+	if err := b.enter(ctx); err != nil {
+		return err
+	}
+	return b.calls.clock.refresh(ctx, b.calls.ask)
+}
+
 // Acquire implements [driver.Backend].
 func (b *backend) Acquire(ctx context.Context, req driver.Request) (driver.Lease, error) {
 	return b.acquire(ctx, req, b.st.acquire)
@@ -197,7 +216,7 @@ func (b *backend) Resize(ctx context.Context, req driver.Request, from int) (dri
 // acquire makes a request, by a statement that may have more parameters than that of an
 // acquisition.
 func (b *backend) acquire(ctx context.Context, req driver.Request, st *statement, more ...any) (driver.Lease, error) {
-	if err := b.enter(ctx); err != nil {
+	if err := b.enterAcquire(ctx); err != nil {
 		return driver.Lease{}, err
 	}
 	var life time.Duration
@@ -229,6 +248,9 @@ func (b *backend) acquire(ctx context.Context, req driver.Request, st *statement
 	if err != nil {
 		return driver.Lease{}, err
 	}
+	if len(rows) == 0 {
+		return driver.Lease{}, b.calls.clock.skipped()
+	}
 	if len(rows) != 1 || len(rows[0]) != 6 {
 		return driver.Lease{}, errStrange
 	}
@@ -258,7 +280,7 @@ func otherMode(key string) error {
 
 // AcquireAll implements [driver.MultiAcquirer].
 func (b *backend) AcquireAll(ctx context.Context, reqs []driver.Request) ([]driver.Lease, error) {
-	if err := b.enter(ctx); err != nil {
+	if err := b.enterAcquire(ctx); err != nil {
 		return nil, err
 	}
 	keys := make([]string, len(reqs))
@@ -289,6 +311,9 @@ func (b *backend) AcquireAll(ctx context.Context, reqs []driver.Request) ([]driv
 	if err != nil {
 		return nil, err
 	}
+	if len(rows) == 0 {
+		return nil, b.calls.clock.skipped()
+	}
 	leases := make([]driver.Lease, len(reqs))
 	for _, r := range rows {
 		f := &scanner{row: r}
@@ -318,7 +343,7 @@ func (b *backend) AcquireAll(ctx context.Context, reqs []driver.Request) ([]driv
 	return leases, nil
 }
 
-var errStrange = errors.New("pglock: strange answer")
+var errStrange = errors.New("pglock: unexpected response from the server")
 
 // deadlock reads a list of circle_v1: owner and key of each who waits.
 func deadlock(list string) error {
@@ -457,6 +482,7 @@ func (b *backend) Close() error {
 		b.calls.close()
 		b.acquiring.close()
 		b.releasing.close()
+		b.renewals.close()
 	}
 	return nil
 }

@@ -3,6 +3,7 @@ package pglock
 import (
 	"context"
 	"database/sql"
+	sqldriver "database/sql/driver"
 	"errors"
 	"fmt"
 	"strconv"
@@ -19,7 +20,10 @@ import (
 // statement is one of the few that the backend makes. Its parameters are
 // strings, []byte and int64, and what it returns is read as text, so that it is
 // the same for all drivers. One without a name is not prepared.
-type statement struct{ name, sql string }
+type statement struct {
+	name, sql string
+	expires   bool // see withExpiry
+}
 
 // row is a row of a result, as text; a NULL is nil.
 type row [][]byte
@@ -44,6 +48,8 @@ type session interface {
 	run(ctx context.Context, text string) error
 	// pid is what the other side calls the session, or 0 if that is not known.
 	pid() uint32
+	// discard closes the connection, so that release does not return it to the pool.
+	discard()
 	release()
 }
 
@@ -68,7 +74,11 @@ func (d *pgxDatabase) direct() {
 }
 
 func (d *pgxDatabase) connect(ctx context.Context) (session, error) {
-	conn, err := d.pool.Acquire(ctx)
+	return d.connectTo(ctx, d.pool)
+}
+
+func (d *pgxDatabase) connectTo(ctx context.Context, pool *pgxpool.Pool) (session, error) {
+	conn, err := pool.Acquire(ctx)
 	if err != nil {
 		if errors.Is(err, puddle.ErrClosedPool) {
 			return nil, fmt.Errorf("%w: pglock: %w", driver.ErrClosed, err)
@@ -83,6 +93,7 @@ type pgxSession struct {
 	conn *pgxpool.Conn
 }
 
+func (s *pgxSession) discard()    { hangUp(s.conn.Conn()) }
 func (s *pgxSession) release()    { s.conn.Release() }
 func (s *pgxSession) pid() uint32 { return s.conn.Conn().PgConn().PID() }
 
@@ -200,7 +211,11 @@ func (d *sqlDatabase) careful() { d.isCareful.Store(true) }
 func (d *sqlDatabase) direct()  {}
 
 func (d *sqlDatabase) connect(ctx context.Context) (session, error) {
-	conn, err := d.db.Conn(ctx)
+	return d.connectTo(ctx, d.db)
+}
+
+func (d *sqlDatabase) connectTo(ctx context.Context, db *sql.DB) (session, error) {
+	conn, err := db.Conn(ctx)
 	if err != nil {
 		if err.Error() == "sql: database is closed" {
 			return nil, fmt.Errorf("%w: pglock: %w", driver.ErrClosed, err)
@@ -216,6 +231,10 @@ type sqlSession struct {
 }
 
 func (s *sqlSession) pid() uint32 { return 0 }
+
+func (s *sqlSession) discard() {
+	_ = s.conn.Raw(func(any) error { return sqldriver.ErrBadConn }) // returns that error
+}
 
 // release gives the connection back; that it is broken has been said before.
 func (s *sqlSession) release() { _ = s.conn.Close() }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	_ "embed" // of schema.sql
-	"errors"
 	"fmt"
 	"regexp"
 	"strconv"
@@ -76,13 +75,14 @@ func (o *Options) schema() string {
 // literal makes a text one of SQL.
 func literal(text string) string { return "'" + strings.ReplaceAll(text, "'", "''") + "'" }
 
-// CreateSchema makes the tables and functions in a database, unless they are
-// there, and brings those of an earlier version up to date; clients that know only
-// that one then refuse to work. The user needs the right to create the schema, or to
-// create in it if it is there. Tables of a newer version are an error that matches
-// [driver.ErrInvalid]: a [*ServerError] with [ProblemSchemaVersion]. If earlier tables
-// are read for many seconds, such as by a backup, it gives up with an error that matches
-// [driver.ErrNotApplied], since all locks would have to wait with it; call it again then.
+// CreateSchema creates the tables and functions if they are missing, and upgrades
+// those of an earlier version. Clients of that version then refuse to start. The role
+// needs CREATE on the database, or on the schema if it exists. See also [GrantSQL].
+//
+// It returns a [*ServerError] with [ProblemSchemaVersion] if the tables are newer, and
+// with [ProblemNameCollision] if another table has one of their names. If a long
+// reader such as a backup blocks an upgrade, the error matches [driver.ErrNotApplied]:
+// try again later.
 func CreateSchema(ctx context.Context, pool *pgxpool.Pool, opts *Options) error {
 	if pool == nil {
 		return invalidf("pool is nil")
@@ -125,7 +125,7 @@ func createSchema(ctx context.Context, db database, opts *Options) error {
 			return nil
 		}
 		if undo := s.run(context.WithoutCancel(ctx), endSQL); undo != nil || try == schemaTries || state(err) != stateLockTimeout {
-			return fmt.Errorf("creating the tables: %w", o.classify(err)) // after a failed undo the connection is closed
+			return fmt.Errorf("creating the tables: %w", o.classifyDDL(err)) // after a failed undo the connection is closed
 		}
 		pause := time.NewTimer(schemaPause)
 		select {
@@ -135,6 +135,17 @@ func createSchema(ctx context.Context, db database, opts *Options) error {
 			return fmt.Errorf("creating the tables: %w", o.classify(err))
 		}
 	}
+}
+
+// classifyDDL is classify for the statements that create the schema.
+func (o *Options) classifyDDL(err error) error {
+	switch state(err) {
+	case stateCollision:
+		return problem(ProblemNameCollision, err, "%s", collisionHint)
+	case stateNoRight:
+		return problem(ProblemPermission, err, "use a role that owns the schema %s or has CREATE on the database", quote(o.Schema))
+	}
+	return o.classify(err)
 }
 
 // asker makes one statement without parameters.
@@ -153,7 +164,10 @@ func (o *Options) version(ctx context.Context, ask asker) error {
 func (o *Options) found(ctx context.Context, ask asker) (int64, error) {
 	// That the user may not look into a schema is not the same as that there is
 	// none, see classify.
-	rows, err := ask(ctx, "SELECT version FROM "+o.name("meta")+" WHERE id = 1")
+	rows, err := ask(ctx, "SELECT version, floor FROM "+o.name("meta")+" WHERE id = 1")
+	if state(err) == stateNoColumn {
+		return 0, problem(ProblemNameCollision, nil, "%s already exists and does not belong to dlm; %s", o.name("meta"), collisionHint)
+	}
 	if err != nil {
 		return 0, err
 	}
@@ -168,11 +182,11 @@ func (o *Options) found(ctx context.Context, ask asker) (int64, error) {
 func (o *Options) fits(version int64) error {
 	switch {
 	case version < SchemaVersion:
-		return problem(ProblemSchemaVersion, nil, "the tables in %s have version %d, must have %d; call pglock.CreateSchema, or carry out "+
-			"the text of pglock.SchemaSQL of this version of the package", quote(o.Schema), version, SchemaVersion)
+		return problem(ProblemSchemaVersion, nil, "the tables in %s have version %d, must have %d; %s",
+			quote(o.Schema), version, SchemaVersion, applyHint)
 	case version > SchemaVersion:
-		return problem(ProblemSchemaVersion, nil, "the tables in %s have version %d, this version of the package knows %d; "+
-			"use a newer one", quote(o.Schema), version, SchemaVersion)
+		return problem(ProblemSchemaVersion, nil, "the tables in %s have version %d, but this program supports %d; upgrade dlm",
+			quote(o.Schema), version, SchemaVersion)
 	}
 	return nil
 }
@@ -200,18 +214,14 @@ func (b *backend) ready(ctx context.Context) error {
 	select {
 	case s.turn <- struct{}{}:
 	case <-ctx.Done():
-		return fmt.Errorf("%w: pglock: looking at the server: %w", driver.ErrNotApplied, ctx.Err())
+		return fmt.Errorf("%w: pglock: checking the server: %w", driver.ErrNotApplied, ctx.Err())
 	}
 	defer func() { <-s.turn }()
 	if s.done.Load() {
 		return nil
 	}
 	if err := b.look(ctx); err != nil {
-		// Nothing was done for the call itself yet.
-		if errors.Is(err, driver.ErrInvalid) || errors.Is(err, driver.ErrNotApplied) || errors.Is(err, driver.ErrClosed) {
-			return err
-		}
-		return fmt.Errorf("%w: %w", driver.ErrNotApplied, err)
+		return notApplied(err)
 	}
 	s.done.Store(true)
 	return nil
@@ -223,7 +233,7 @@ func (b *backend) look(ctx context.Context) error {
 		return err
 	}
 	pid := s.pid()
-	rows, err := b.calls.on(ctx, s, "", &statement{"", lookSQL})
+	rows, err := b.calls.on(ctx, s, "", &statement{sql: lookSQL})
 	if err != nil {
 		return err
 	}
@@ -244,40 +254,8 @@ func (b *backend) look(ctx context.Context) error {
 	if err := b.opts.version(ctx, b.calls.ask); err != nil {
 		return err
 	}
-	return b.opts.rights(ctx, b.calls.ask, needed)
-}
-
-// need is a right that locks need.
-type need struct{ table, rights string }
-
-// needed are those that locks in tables need.
-var needed = []need{
-	{"meta", "SELECT UPDATE"},
-	{"keys", "SELECT INSERT UPDATE DELETE"},
-	{"holds", "SELECT INSERT UPDATE DELETE"},
-	{"tickets", "SELECT INSERT UPDATE DELETE"},
-}
-
-// rights checks that the user has the rights that he needs.
-func (o *Options) rights(ctx context.Context, ask asker, needed []need) error {
-	var values []string
-	for _, n := range needed {
-		for right := range strings.FieldsSeq(n.rights) {
-			values = append(values, fmt.Sprintf("(%s, '%s')", literal(o.name(n.table)), right))
-		}
-	}
-	rows, err := ask(ctx, `SELECT r.what || ' on ' || r.name FROM (VALUES `+strings.Join(values, ", ")+`) AS r(name, what)
-		WHERE NOT CASE r.what WHEN 'USAGE' THEN has_sequence_privilege(r.name, r.what) ELSE has_table_privilege(r.name, r.what) END`)
-	if err != nil {
+	if err := b.opts.checkPrivileges(ctx, b.calls.ask, tablePrivileges); err != nil {
 		return err
 	}
-	if len(rows) == 0 {
-		return nil
-	}
-	var missing []string
-	for _, r := range rows {
-		missing = append(missing, string(r[0]))
-	}
-	return problem(ProblemPermission, nil, "the user lacks %s; see Required server settings in the package's documentation",
-		strings.Join(missing, ", "))
+	return b.calls.clock.refresh(ctx, b.calls.ask)
 }

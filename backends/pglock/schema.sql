@@ -32,6 +32,32 @@ DO $$ BEGIN
 	END IF;
 END $$;
 
+-- Stop if another table or index has one of our names: IF NOT EXISTS would adopt it.
+DO $$
+DECLARE
+	taken text;
+BEGIN
+	SELECT r.name INTO taken FROM (VALUES
+		('dlm.meta', '{id,version,floor}'),
+		('dlm.keys', '{key,last,head,stays}'),
+		('dlm.holds', '{key,owner,token,ttl,since,manager}'),
+		('dlm.tickets', '{key,ticket,life,dies}'),
+		('dlm.keys_stays', '{stays}'),
+		('dlm.holds_expires', '{expires}'),
+		('dlm.tickets_owner', '{key,owner}'),
+		('dlm.tickets_dies', '{dies}'),
+		('dlm.tickets_party', '{party}'),
+		('dlm.adv_numbers', '{last_value}'),
+		('dlm.adv_holds', '{number,token,session}'),
+		('dlm.adv_tickets', '{number,ticket,session}')) AS r(name, expected)
+	WHERE to_regclass(r.name) IS NOT NULL
+		AND NOT r.expected::name[] <@ ARRAY(SELECT a.attname FROM pg_attribute a WHERE a.attrelid = to_regclass(r.name));
+	IF FOUND THEN
+		RAISE EXCEPTION '% already exists and does not belong to dlm', taken
+			USING ERRCODE = 'DL003', HINT = 'Choose another schema or a prefix.';
+	END IF;
+END $$;
+
 CREATE TABLE IF NOT EXISTS dlm.meta (
 	id      int    PRIMARY KEY CHECK (id = 1),
 	version int    NOT NULL,

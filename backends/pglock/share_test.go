@@ -51,6 +51,7 @@ type fakeSession struct{ d *fakeDatabase }
 
 func (s fakeSession) run(context.Context, string) error { return nil }
 func (s fakeSession) pid() uint32                       { return 0 }
+func (s fakeSession) discard()                          {}
 func (s fakeSession) release()                          { <-s.d.free }
 
 func (s fakeSession) query(ctx context.Context, _ *statement, args []any) ([]row, error) {

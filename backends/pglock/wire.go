@@ -10,11 +10,13 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/go-dlm/dlm/driver"
 )
 
 // errCut says that a connection was lost, and with it the answers to what had been
 // sent.
-var errCut = errors.New("pglock: the connection was lost")
+var errCut error = &driver.UnreachableError{Err: errors.New("pglock: the connection was lost")}
 
 // wire is a connection that calls share. They are sent one behind the other without
 // waiting for each other, each as a transaction of its own, and answered in that
@@ -34,7 +36,6 @@ type wire struct {
 	out   []byte   // what the writer is to send
 	spare []byte   // what it has sent, to be used again
 	sent  []*reply // not yet answered
-	last  time.Time
 	proof time.Time
 	err   error
 }
@@ -51,7 +52,7 @@ type reply struct {
 func newWire(hc *pgconn.HijackedConn, proof time.Time, notified func(string), broken func(error)) *wire {
 	w := &wire{
 		conn: hc.Conn, front: hc.Frontend, notified: notified, broken: broken,
-		wake: make(chan struct{}, 1), quit: make(chan struct{}), last: proof, proof: proof,
+		wake: make(chan struct{}, 1), quit: make(chan struct{}), proof: proof,
 	}
 	_ = w.conn.SetDeadline(time.Time{}) // it fails if the connection has broken, which reading shows
 	w.wg.Go(w.write)
@@ -84,7 +85,6 @@ func (w *wire) start(steps ...step) *reply {
 	}
 	w.out = out
 	r.sent = time.Now()
-	w.last = r.sent
 	w.sent = append(w.sent, r)
 	select {
 	case w.wake <- struct{}{}:
@@ -276,13 +276,6 @@ func (w *wire) leave(err error) {
 	}
 	w.fail(err)
 	w.wg.Wait()
-}
-
-// quietSince is when something was last sent.
-func (w *wire) quietSince() time.Time {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.last
 }
 
 // proven is the last moment at which something was sent that the server has
