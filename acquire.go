@@ -367,6 +367,7 @@ func (a *acquisition) grant(lease *driver.Lease, deadline, start instant) *grant
 		lease: *lease, deadline: deadline, maxEnd: forever, slot: -1,
 	}
 	g.lease.Age = 0 // it is in the deadline
+	g.ttlEnd = m.ttlEnd(start, lease.TTL)
 	if a.maxHold > 0 {
 		g.maxEnd = m.clock.now() + a.maxHold
 	}

@@ -382,9 +382,9 @@ func (k *keeper) settle(g *grant, r *driver.Renewal, start, now instant) {
 	switch {
 	case r.Err == nil:
 		g.lease.TTL = max(r.Lease.TTL, g.lease.TTL)
-		g.deadline = max(g.deadline, validUntil(start, &r.Lease))
+		g.deadline = max(g.deadline, min(validUntil(start, &r.Lease), g.ttlEnd))
 		g.failures, g.lastErr, g.alone = 0, nil, false
-		if r.Lease.TTL >= g.lease.TTL { // a shorter Extend is no substitute for the next renewal
+		if r.Lease.TTL >= g.lease.TTL || m.cfg.AutoRenew == Off { // a shorter Extend is no substitute for the next renewal
 			m.planRenewal(g, start, now)
 		}
 	case m.ctx.Err() != nil:
@@ -450,6 +450,15 @@ func validUntil(start instant, lease *driver.Lease) instant {
 	return start - lease.Age + lease.TTL - driftMargin(lease.TTL)
 }
 
+// ttlEnd is the latest deadline that the keeper may give a lock which the user
+// acquired or extended at start.
+func (m *Manager) ttlEnd(start instant, ttl time.Duration) instant {
+	if m.cfg.AutoRenew != Off {
+		return forever
+	}
+	return start + ttl - driftMargin(ttl)
+}
+
 // interval is the time between renewals for a TTL.
 func (m *Manager) interval(ttl time.Duration) time.Duration {
 	if m.cfg.RenewInterval != 0 {
@@ -462,7 +471,10 @@ func (m *Manager) interval(ttl time.Duration) time.Duration {
 // that began at start. A little chance keeps managers that started together
 // from staying in step.
 func (m *Manager) planRenewal(g *grant, start, now instant) {
-	if m.cfg.AutoRenew == Off || g.ending {
+	// A lease on a session is proven only as far as the session is. Even without
+	// AutoRenew it has to be confirmed until its deadline covers the whole TTL.
+	unproven := m.props.SessionLeases && g.deadline < g.ttlEnd
+	if m.cfg.AutoRenew == Off && !unproven || g.ending {
 		g.renewAt = forever
 		return
 	}

@@ -80,6 +80,9 @@ func (m *Manager) extend(ctx context.Context, l *Lock, ttl time.Duration) error 
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.keeper.rest(g)
+	if err == nil {
+		g.ttlEnd = max(g.ttlEnd, m.ttlEnd(start, batch[0].Lease.TTL))
+	}
 	m.keeper.settle(g, &batch[0], start, m.clock.now())
 	switch {
 	case l.err != nil:

@@ -1,0 +1,65 @@
+package dlm_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/driver/drivertest"
+	"github.com/go-dlm/dlm/memlock"
+)
+
+// shortSessions makes a backend prove its leases for 20s at a time.
+func shortSessions(b driver.Backend) driver.Backend {
+	props := b.Properties()
+	props.SessionLeases = true
+	age := func(l *driver.Lease) { l.Age = max(l.TTL-20*time.Second, 0) }
+	return drivertest.Intercept(b, drivertest.Hooks{
+		Properties: func() driver.Properties { return props },
+		Acquire: func(ctx context.Context, req driver.Request) (driver.Lease, error) {
+			lease, err := b.Acquire(ctx, req)
+			age(&lease)
+			return lease, err
+		},
+		Extend: func(ctx context.Context, batch []driver.Renewal) {
+			b.Extend(ctx, batch)
+			for i := range batch {
+				age(&batch[i].Lease)
+			}
+		},
+	})
+}
+
+func TestAutoRenewOffOutlastsShortSession(t *testing.T) {
+	for _, c := range []struct {
+		name string
+		then func(*testing.T, *client, *dlm.Lock)
+		want time.Duration // rounded down, so without the drift margin
+	}{
+		{"healthy", func(*testing.T, *client, *dlm.Lock) {}, 59 * time.Second},
+		{"extended", func(t *testing.T, _ *client, l *dlm.Lock) {
+			time.Sleep(55 * time.Second)
+			if err := l.Extend(t.Context(), 40*time.Second); err != nil {
+				t.Fatal(err)
+			}
+		}, 94 * time.Second},
+		{"unconfirmed", func(_ *testing.T, c *client, _ *dlm.Lock) {
+			c.Inject(drivertest.Fault{Kind: drivertest.Fail, Op: drivertest.OpExtend})
+		}, 19 * time.Second},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
+				m := openVia(t, memlock.NewStore(), &dlm.LockConfig{AutoRenew: dlm.Off}, shortSessions)
+				l := m.lock(t, "k", time.Minute)
+				c.then(t, m, l)
+				<-l.Done()
+				if got := time.Since(l.AcquiredAt).Truncate(time.Second); got != c.want {
+					t.Errorf("held for %v, want %v", got, c.want)
+				}
+				wantLoss(t, l.Err(), dlm.ReasonExpired)
+			})
+		})
+	}
+}
