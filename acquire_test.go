@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -370,6 +371,7 @@ func TestCancelMeetsHandOver(t *testing.T) {
 			if len(info.Waiters) == 1 {
 				break
 			}
+			runtime.Gosched()
 		}
 		wg.Go(cancel)
 		if err := l.Release(t.Context()); err != nil {

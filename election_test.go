@@ -18,6 +18,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/driver/drivertest"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/memlock"
 )
 
@@ -893,7 +894,7 @@ func TestElectionWatch(t *testing.T) {
 // OnLost, terms rise, and no two contexts are alive at once.
 func TestElectionAtRandom(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(25) {
+	for seed := range longtest.Pick[uint64](6, 25) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			bubble(t, func(t *testing.T) { electAtRandom(t, rand.New(rand.NewPCG(seed, 1))) })

@@ -8,6 +8,7 @@ import (
 	"github.com/go-dlm/dlm/backends/sqlitelock"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/driver/drivertest"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 func harness(tb testing.TB) *drivertest.Harness {
@@ -34,7 +35,7 @@ func TestConformance(t *testing.T) {
 
 func TestOperations(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(10) {
+	for seed := range longtest.Pick[uint64](2, 10) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			drivertest.Operations(t, seed, func(t *testing.T) *drivertest.Harness { return harness(t) })

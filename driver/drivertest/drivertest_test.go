@@ -2,10 +2,12 @@ package drivertest
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/memlock"
 )
 
@@ -68,6 +70,10 @@ func hidden(h Hidden) func(driver.Backend) driver.Backend {
 
 func TestSoundBackends(t *testing.T) {
 	for _, s := range sound {
+		// The quick suite relies on "bare", which lacks all optional interfaces at once.
+		if strings.HasPrefix(s.name, "without ") && !longtest.Enabled {
+			continue
+		}
 		t.Run(s.name, func(t *testing.T) {
 			RunSynctest(t, func(t *testing.T) *Harness { return overMemory(t, s.wrap) })
 		})

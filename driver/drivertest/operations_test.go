@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/memlock"
 )
 
@@ -49,7 +50,7 @@ func TestOperations(t *testing.T) {
 	for _, s := range sound {
 		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()
-			for seed := range uint64(20) {
+			for seed := range longtest.Pick[uint64](3, 20) {
 				synctest.Test(t, func(t *testing.T) {
 					Operations(t, seed, func(t *testing.T) *Harness { return overMemory(t, s.wrap) })
 				})

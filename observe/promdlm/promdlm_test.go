@@ -22,6 +22,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/observe/promdlm"
 )
 
@@ -314,7 +315,8 @@ func TestFixedSets(t *testing.T) {
 // RES3: series must not grow with keys and owners, however odd they are.
 func TestCardinality(t *testing.T) {
 	t.Parallel()
-	const many, few, owners = 100_000, 1_000, 1_000
+	const few, owners = 1_000, 1_000
+	many := longtest.Pick(5_000, 100_000)
 	life := func(c *promdlm.Collector, i int) {
 		key := fmt.Sprintf("key:%d:\xff\x00\n\"{}é\u202e", i)
 		owner := fmt.Sprintf("owner\xfe%d", i%owners)

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/go-dlm/dlm/driver/drivertest"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 // TestMain lets the test binary stand in for the command, which runs itself
@@ -54,6 +55,9 @@ func TestSmoke(t *testing.T) {
 		{"postgres", "1,3,4,5", "select1,*-floor,*-pglock,dlm-postgres,dlm-advisory", "dlm-postgres", "row-floor", "| W5 statements per renewal round, dlm-postgres | <= 200 | "},
 		{"zookeeper", "1,3,4,5", "exists,create-floor,zk-lock,dlm-zookeeper", "dlm-zookeeper", "create-floor", "| W3 packets per acquisition, dlm-zookeeper | <= 4 | "},
 	} {
+		if tt.store != "redis" && !longtest.Enabled {
+			continue
+		}
 		t.Run(tt.store, func(t *testing.T) {
 			t.Parallel()
 			slots <- struct{}{}

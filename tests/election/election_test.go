@@ -1,3 +1,5 @@
+//go:build long
+
 // Package election_test has the processes of an election, and the servers of its
 // store, die, stop and lose each other.
 package election_test

@@ -141,6 +141,9 @@ func (d *database) suite(t *testing.T) {
 		{"OldSnapshot", oldSnapshot},
 		{"Concurrent", concurrent},
 	} {
+		if c.name == "Order" && d.waiting == "" {
+			continue // only one transaction can write at all
+		}
 		t.Run(c.name, func(t *testing.T) { c.run(t, d) })
 	}
 	switch d.dialect {
@@ -275,9 +278,6 @@ func rollback(t *testing.T, d *database) {
 // Whoever comes while an accepted transaction is open waits for its end, also if
 // the row is new, or its token does not change.
 func order(t *testing.T, d *database) {
-	if d.waiting == "" {
-		t.Skip("only one transaction can write at all")
-	}
 	g := d.guard(t)
 	for i, c := range []struct {
 		name                 string
