@@ -29,6 +29,11 @@ type Options struct {
 	// LivenessWindow bounds how long a waiter that has died can hold up those
 	// behind it. It must be between 100ms and 1h. Defaults to 10s.
 	LivenessWindow time.Duration
+	// Group shares the file with a Unix group, given by name or numeric ID. The
+	// file must have that group and mode 0660, and its directory that group and
+	// mode 2770; missing ones are created so. Every member can then take or remove
+	// any lock. By default a file that other users can write is refused.
+	Group string
 }
 
 // Backend keeps locks in a file. It is safe for concurrent use.
@@ -81,7 +86,11 @@ func open(path string, opts *Options, clock clock) (*Backend, error) {
 		return nil, fmt.Errorf("%w: Options.LivenessWindow is %v, must be between %v and %v",
 			driver.ErrInvalid, window, minLivenessWindow, maxLivenessWindow)
 	}
-	path, file, err := prepare(path)
+	group, err := lookupGroup(opts)
+	if err != nil {
+		return nil, err
+	}
+	path, file, err := prepare(path, group)
 	if err != nil {
 		return nil, err
 	}

@@ -23,15 +23,15 @@ const maxPath = 500
 
 // prepare makes sure that the path names a file that is fit to carry locks,
 // and creates it if it is missing. It returns the path that does not depend on
-// the working directory or on links between folders.
-func prepare(path string) (string, os.FileInfo, error) {
+// the working directory or on links between directories.
+func prepare(path string, group fileGroup) (string, os.FileInfo, error) {
 	switch {
 	case path == "":
 		return "", nil, unusable("the path is empty")
 	case strings.ContainsRune(path, 0):
 		return "", nil, unusable("the path contains a zero byte")
 	case os.IsPathSeparator(path[len(path)-1]):
-		return "", nil, unusable("%s names a folder, not a file", path)
+		return "", nil, unusable("%s names a directory, not a file", path)
 	}
 	full, err := filepath.Abs(path)
 	if err != nil {
@@ -39,42 +39,45 @@ func prepare(path string) (string, os.FileInfo, error) {
 	}
 	dir, name := filepath.Split(full)
 	if name == "" {
-		return "", nil, unusable("%s names a folder, not a file", path)
+		return "", nil, unusable("%s names a directory, not a file", path)
 	}
 	if len(full) > maxPath {
 		return "", nil, unusable("%s: the path is longer than %d bytes", path, maxPath)
 	}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return "", nil, unusable("cannot make the folder of %s: %w", path, err)
+	if err := group.makeDir(dir); err != nil {
+		return "", nil, unusable("cannot make the directory of %s: %w", path, err)
 	}
 	if dir, err = filepath.EvalSymlinks(dir); err != nil {
-		return "", nil, unusable("cannot find the folder of %s: %w", path, err)
+		return "", nil, unusable("cannot find the directory of %s: %w", path, err)
 	}
 	if err := checkFolder(dir); err != nil {
 		return "", nil, err
 	}
+	if err := group.checkDir(dir); err != nil {
+		return "", nil, err
+	}
 	full = filepath.Join(dir, name)
-	if err := create(full); err != nil {
+	if err := create(full, group.fileMode()); err != nil {
 		return "", nil, err
 	}
 	file, err := os.Lstat(full)
 	if err != nil {
 		return "", nil, unusable("%w", err)
 	}
-	if err := checkFile(full, file); err != nil {
+	if err := checkFile(full, file, group); err != nil {
 		return "", nil, err
 	}
 	return full, file, probe(full, file)
 }
 
-// create makes an empty file that only its owner can use, unless there is one.
-func create(path string) error {
+// create makes an empty file with the given mode, unless there is one.
+func create(path string, mode os.FileMode) error {
 	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
 		return nil // what it is, is looked at later
 	}
 	creating.Lock()
 	defer creating.Unlock()
-	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, mode)
 	if errors.Is(err, fs.ErrExist) {
 		return nil
 	}
@@ -83,7 +86,7 @@ func create(path string) error {
 	}
 	// A power failure must not take the name away again once tokens have
 	// been given out.
-	err = errors.Join(f.Chmod(0o600), f.Sync(), f.Close(), syncFolder(filepath.Dir(path)))
+	err = errors.Join(f.Chmod(mode), f.Sync(), f.Close(), syncFolder(filepath.Dir(path)))
 	if err != nil {
 		return unusable("cannot create %s: %w", path, err)
 	}
@@ -98,14 +101,14 @@ func syncFolder(path string) error {
 	return errors.Join(dir.Sync(), dir.Close())
 }
 
-// checkFolder refuses folders where the file would not be safe.
+// checkFolder refuses directories where the file would not be safe.
 func checkFolder(dir string) error {
 	info, err := os.Stat(dir)
 	if err != nil {
 		return unusable("%w", err)
 	}
 	if info.Mode().Perm()&0o002 != 0 && info.Mode()&os.ModeSticky == 0 {
-		return unusable("folder %s can be written by everybody, who could replace the file", dir)
+		return unusable("directory %s can be written by everybody, who could replace the file", dir)
 	}
 	kind, err := remote(dir)
 	if err != nil {
@@ -116,24 +119,25 @@ func checkFolder(dir string) error {
 			"leases are timed by the clock of one machine", errors.ErrUnsupported, dir, kind)
 	}
 	if err := writable(dir); err != nil {
-		return unusable("folder %s: %w", dir, err)
+		return unusable("directory %s: %w", dir, err)
 	}
 	return nil
 }
 
 // checkFile refuses what is not a plain file of our own.
-func checkFile(path string, file os.FileInfo) error {
+func checkFile(path string, file os.FileInfo, group fileGroup) error {
 	switch mode := file.Mode(); {
 	case mode.IsDir():
-		return unusable("%s is a folder", path)
+		return unusable("%s is a directory", path)
 	case mode&os.ModeSymlink != 0:
 		return unusable("%s is a symbolic link; name the file itself", path)
 	case !mode.IsRegular():
 		return unusable("%s is not a plain file", path)
-	case mode.Perm()&0o022 != 0:
-		return unusable("%s can be written by other users (mode %#o)", path, mode.Perm())
 	case links(file) > 1:
 		return unusable("%s has %d names, and SQLite's log would depend on which is used", path, links(file))
+	}
+	if err := group.checkMode(path, file); err != nil {
+		return err
 	}
 	if err := writable(path); err != nil {
 		return unusable("%s: %w", path, err)

@@ -135,12 +135,12 @@ func TestUnusableFiles(t *testing.T) {
 	}{
 		{"empty path", func(*testing.T, string) (string, error) { return "", nil }, "path is empty"},
 		{"zero byte", func(_ *testing.T, path string) (string, error) { return path + "\x00x", nil }, "zero byte"},
-		{"folder", func(_ *testing.T, path string) (string, error) { return path, os.Mkdir(path, 0o700) }, "is a folder"},
+		{"folder", func(_ *testing.T, path string) (string, error) { return path, os.Mkdir(path, 0o700) }, "is a directory"},
 		{"long path", func(_ *testing.T, path string) (string, error) {
 			return filepath.Join(filepath.Dir(path), strings.Repeat("long/", 100), "locks.db"), nil
 		}, "longer than"},
-		{"trailing slash", func(_ *testing.T, path string) (string, error) { return path + "/", nil }, "names a folder"},
-		{"root folder", func(*testing.T, string) (string, error) { return "/..", nil }, "names a folder"},
+		{"trailing slash", func(_ *testing.T, path string) (string, error) { return path + "/", nil }, "names a directory"},
+		{"root folder", func(*testing.T, string) (string, error) { return "/..", nil }, "names a directory"},
 		{"below a file", func(_ *testing.T, path string) (string, error) {
 			return path + "/locks.db", write(path, "", 0o600)
 		}, "cannot make the folder"},

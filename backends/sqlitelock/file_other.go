@@ -11,3 +11,5 @@ func writable(string) error { return nil }
 func links(os.FileInfo) uint64 { return 1 }
 
 func remote(string) (string, error) { return "", nil }
+
+func groupID(os.FileInfo) int { return -1 }

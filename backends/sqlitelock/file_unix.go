@@ -25,3 +25,11 @@ func links(file os.FileInfo) uint64 {
 	}
 	return 1
 }
+
+// groupID returns the group that owns a file, or -1.
+func groupID(file os.FileInfo) int {
+	if st, ok := file.Sys().(*syscall.Stat_t); ok {
+		return int(st.Gid)
+	}
+	return -1
+}

@@ -2,204 +2,88 @@ package main
 
 import (
 	"errors"
-	"fmt"
 	"maps"
-	"net/url"
 	"slices"
-	"strconv"
 	"strings"
-	"time"
 
-	"github.com/go-dlm/dlm"
+	"github.com/spf13/cobra"
+
+	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/internal/storeurl"
 )
 
-// defaultBackend is the store that is used if none is named.
-const defaultBackend = "sqlite://"
+const (
+	defaultBackend = "sqlite://"
+	defaultSource  = "the default store"
+	// envParentStore tells a nested dlm which store the enclosing dlm run uses.
+	envParentStore = "DLM_PARENT_STORE"
+)
 
-// opener opens the store that a URL has named.
-type opener func(cfg *dlm.LockConfig) (*dlm.Manager, error)
+// urlHelp describes each linked backend's URLs. The backend_NAME.go files fill
+// it; the build tag no_NAME leaves one out.
+var urlHelp = map[string]string{}
 
-// scheme is a kind of store. Each is registered by a file of its own, which a
-// build tag leaves out.
-type scheme struct {
-	// usage describes the URL: a few lines, or none if another scheme's do.
-	usage string
-	// parse checks the URL completely and opens nothing.
-	parse func(u *storeURL, env func(string) (string, bool)) (opener, error)
-}
-
-// storeURL is the URL of a store. Its user information is a secret.
-type storeURL struct {
-	*url.URL
-	// hosts are all hosts, each with its port if it has one. URL.Host is the
-	// first.
-	hosts []string
-}
-
-var schemes = map[string]scheme{}
-
-func backendHelp() string {
-	var b strings.Builder
-	b.WriteString("Stores (--backend, or DLM_BACKEND in the environment):")
-	for _, name := range slices.Sorted(maps.Keys(schemes)) {
-		if usage := schemes[name].usage; usage != "" {
-			b.WriteString("\n" + usage)
-		}
+func urlsTopic() *cobra.Command {
+	parts := []string{"Select the store with --backend URL, DLM_BACKEND or DLM_BACKEND_FILE."}
+	for _, name := range slices.Sorted(maps.Keys(urlHelp)) {
+		parts = append(parts, urlHelp[name])
 	}
-	return b.String()
+	parts = append(parts, `TLS parameters (except PostgreSQL): ca, cert, key, server_name, insecure.
+To read a password from a file, use password_file=PATH, or add _FILE to the name
+of its DLM_ variable. Percent-encode special characters, such as %40 for @.`)
+	return &cobra.Command{Use: "urls", Short: "Store URLs and their parameters", Long: strings.Join(parts, "\n\n")}
 }
 
-// store checks which store the user has named. Nothing is opened yet.
-func (a *app) store() (opener, error) {
-	text, source := a.backend, "--backend"
-	if text == "" {
-		if text, _ = a.LookupEnv("DLM_BACKEND"); text != "" {
-			source = "DLM_BACKEND"
-		} else {
-			text, source = defaultBackend, "the default store"
-		}
+// backendURL returns the selected store's URL and where it came from.
+func (a *app) backendURL() (text, source string, err error) {
+	if a.backend != "" {
+		return a.backend, "--backend", nil
 	}
-	open, err := parseBackend(text, a.LookupEnv)
-	if err != nil {
-		return nil, usageError("%s: %w", source, err)
+	if text, _ := a.LookupEnv("DLM_BACKEND"); text != "" {
+		return text, "DLM_BACKEND", nil
 	}
-	return func(cfg *dlm.LockConfig) (*dlm.Manager, error) {
-		m, err := open(cfg)
-		if err != nil {
-			return nil, exitWith(exitStore, "the store cannot be used: %w; another one can be named with --backend", err)
+	if path, set := a.LookupEnv("DLM_BACKEND_FILE"); set {
+		if text, err = storeurl.ReadSecret(path); err != nil {
+			return "", "", exitWith(exitStore, "DLM_BACKEND_FILE: %w", err)
 		}
-		return m, nil
-	}, nil
+		return text, "DLM_BACKEND_FILE", nil
+	}
+	return defaultBackend, defaultSource, nil
 }
 
-// parseBackend checks a URL.
-func parseBackend(text string, env func(string) (string, bool)) (opener, error) {
-	u, err := parseURL(text)
+// store parses the selected store's URL without connecting.
+func (a *app) store() (*dlmurl.Store, error) {
+	if a.connectTimeout < minConnectTimeout || a.connectTimeout > maxConnectTimeout {
+		return nil, usageError("--connect-timeout is %v, must be between %v and %v", a.connectTimeout, minConnectTimeout, maxConnectTimeout)
+	}
+	text, source, err := a.backendURL()
 	if err != nil {
 		return nil, err
 	}
-	s, ok := schemes[u.Scheme]
-	if !ok {
-		known := slices.Sorted(maps.Keys(schemes))
-		if len(known) == 0 {
-			return nil, errors.New("no kind of store was built in")
-		}
-		return nil, fmt.Errorf("unknown kind of store %q, must be one of: %s", u.Scheme, strings.Join(known, ", "))
+	store, err := dlmurl.Parse(text, a.LookupEnv)
+	if errors.Is(err, dlmurl.ErrFile) {
+		return nil, exitWith(exitStore, "%s: %w", source, err)
 	}
-	return s.parse(u, env)
-}
-
-// parseURL takes a URL apart. Other than url.Parse it takes several hosts,
-// separated by commas.
-func parseURL(text string) (*storeURL, error) {
-	scheme, rest, ok := strings.Cut(text, "://")
-	if !ok {
-		u, err := parseOneHost(text)
-		return &storeURL{URL: u}, err
-	}
-	authority, path := rest, ""
-	if i := strings.IndexAny(rest, "/?#"); i >= 0 {
-		authority, path = rest[:i], rest[i:]
-	}
-	at := strings.LastIndex(authority, "@") + 1
-	u := &storeURL{}
-	for host := range strings.SplitSeq(authority[at:], ",") {
-		one, err := parseOneHost(scheme + "://" + authority[:at] + host + path)
-		if err != nil {
-			return nil, err
-		}
-		if u.URL == nil {
-			u.URL = one
-		}
-		u.hosts = append(u.hosts, one.Host)
-	}
-	return u, nil
-}
-
-// parseOneHost is url.Parse, but for its errors: they show parts of the text,
-// which may be those of a password.
-func parseOneHost(text string) (*url.URL, error) {
-	u, err := url.Parse(text)
 	if err != nil {
-		return nil, errors.New("not a URL; write % and two hexadecimal digits for every special character of " +
-			"user and password, such as %2F for /, %40 for @ and %25 for %")
+		return nil, usageError("%s: %w", source, err)
 	}
-	return u, nil
+	a.warnOfFallback(store, source)
+	return store, nil
 }
 
-// params are the parameters of a URL. Each is to be asked for once; finish
-// refuses those that nobody has asked for.
-type params struct {
-	values url.Values
-	err    error
-}
-
-func parseParams(u *storeURL) *params {
-	values, err := url.ParseQuery(u.RawQuery)
-	if err != nil {
-		err = errors.New("malformed parameters; write %25 for %, %26 for &, and %3B for ;")
-	}
-	return &params{values: values, err: err}
-}
-
-// fail keeps the first error.
-func (p *params) fail(format string, args ...any) {
-	if p.err == nil {
-		p.err = fmt.Errorf(format, args...)
-	}
-}
-
-// take returns a parameter, or false if it is not there.
-func (p *params) take(name string) (string, bool) {
-	list, ok := p.values[name]
-	if !ok {
-		return "", false
-	}
-	delete(p.values, name)
-	if len(list) > 1 {
-		p.fail("parameter %s is given %d times", name, len(list))
-	}
-	return list[0], true
-}
-
-// duration returns a parameter that lies between two bounds, or 0 if it is not
-// there.
-func (p *params) duration(name string, least, most time.Duration) time.Duration {
-	text, ok := p.take(name)
-	if !ok {
-		return 0
-	}
-	d, err := time.ParseDuration(text)
+// warnOfFallback warns when the user probably meant another store. --quiet does
+// not suppress it, because locks in the wrong store exclude nobody.
+func (a *app) warnOfFallback(store *dlmurl.Store, source string) {
+	_, envSet := a.LookupEnv("DLM_BACKEND")
+	parent, _ := a.LookupEnv(envParentStore)
 	switch {
-	case err != nil:
-		p.fail("parameter %s is %q, must be a duration such as 10s", name, text)
-	case d < least || d > most:
-		p.fail("parameter %s is %v, must be between %v and %v", name, d, least, most)
+	case a.backend == "" && a.globals.Changed("backend"):
+		a.say("warning: --backend is empty; using %s (%v)", source, store)
+	case source != defaultSource:
+	case envSet:
+		a.say("warning: DLM_BACKEND is empty; using %s (%v)", source, store)
+	case parent != "" && parent != store.String():
+		a.say("warning: the enclosing dlm run uses %s, but --backend is not inherited; using %s (%v); "+
+			"set DLM_BACKEND or repeat --backend", parent, source, store)
 	}
-	return d
-}
-
-// number returns a parameter that lies between two bounds, or 0 if it is not
-// there.
-func (p *params) number(name string, least, most int) int {
-	text, ok := p.take(name)
-	if !ok {
-		return 0
-	}
-	n, err := strconv.Atoi(text)
-	switch {
-	case err != nil:
-		p.fail("parameter %s is %q, must be a number", name, text)
-	case n < least || n > most:
-		p.fail("parameter %s is %d, must be between %d and %d", name, n, least, most)
-	}
-	return n
-}
-
-// finish returns the first error.
-func (p *params) finish() error {
-	for _, name := range slices.Sorted(maps.Keys(p.values)) {
-		p.fail("unknown parameter %q", name)
-	}
-	return p.err
 }

@@ -5,6 +5,8 @@ package main
 import (
 	"strings"
 	"testing"
+
+	"github.com/go-dlm/dlm/dlmurl"
 )
 
 func TestPostgresURLs(t *testing.T) {
@@ -17,27 +19,27 @@ func TestPostgresURLs(t *testing.T) {
 		{"postgres://h/db?mode=table&liveness_window=1s", ""},
 		{"postgres://h/db?mode=advisory&session_timeout=10s&schema=x&create_schema=true", ""},
 		{"postgres://h/db?mode=other", "must be table or advisory"},
-		{"postgres://h/db?mode=advisory&keep_tokens=1h", "keep_tokens does not go"},
+		{"postgres://h/db?mode=advisory&keep_tokens=1h", "keep_tokens cannot be combined"},
 		{"postgres://h/db?mode=advisory&session_timeout=1s", "must be between 2s"},
-		{"postgres://h/db?session_timeout=10s", "session_timeout goes with"},
+		{"postgres://h/db?session_timeout=10s", "session_timeout needs mode=advisory"},
 		{"postgres:h/db", "two slashes"},
 		{"postgres://h", "name of the database is missing"},
-		{"postgres:///db", "a host is missing"},
-		{"postgres://:5432/db", "a host is missing"},
+		{"postgres:///db", ""},
+		{"postgres://:5432/db", ""},
 		{"postgres://::1/db", "several colons"},
-		{"postgres://h/db/more", "more parts"},
-		{"postgres://u/x@h/db", "a @ stands behind the host"},
-		{"postgres://h/db#x", "a # stands"},
+		{"postgres://h/db/more", "too many parts"},
+		{"postgres://u/x@h/db", "an @ after the host"},
+		{"postgres://h/db#x", "%23"},
 		{"postgres://h/db?create_schema=yes", "create_schema"},
-		{"postgres://h/db?sslmode=sometimes", "parameter sslmode"},
+		{"postgres://h/db?sslmode=sometimes", "sslmode is invalid"},
 		{"postgres://h/db?sslmode=", "parameter sslmode"},
 		{"postgres://h/db?keep_tokens=1s", "must be between 1m0s"},
 		{"postgres://h/db?prefix=" + strings.Repeat("x", 33), "parameter prefix"},
 		{"postgres://h/db?schema=x&schema=y", "given 2 times"},
-		{"postgres://h/db?password=x", `unknown parameter "password"`},
-		{"postgres://h/db?nonsense=1", `unknown parameter "nonsense"`},
+		{"postgres://h/db?password=x", ""},
+		{"postgres://h/db?statement_timeout=1000", ""},
 	} {
-		_, err := parseBackend(c.url, none)
+		_, err := dlmurl.Parse(c.url, none)
 		switch {
 		case c.want == "" && err != nil:
 			t.Errorf("%s: %v", c.url, err)

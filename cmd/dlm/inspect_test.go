@@ -16,6 +16,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/sqlitelock"
+	"github.com/go-dlm/dlm/dlmurl"
 )
 
 // manager opens a store in this process.
@@ -292,7 +293,7 @@ func TestInspectStoreUnusable(t *testing.T) {
 	store := "sqlite://" + t.TempDir()
 	for _, args := range [][]string{{"ls"}, {"get", "k"}, {"release", "--force", "k"}, {"watch", "k"}} {
 		code, out, msg := call(t.Context(), map[string]string{"DLM_BACKEND": store}, args...)
-		if code != 69 || out != "" || !isMessage(msg, "the store cannot be used") {
+		if code != 69 || out != "" || !isMessage(msg, "cannot use sqlite at ") {
 			t.Errorf("%v: exit code %d: %s%s", args, code, out, msg)
 		}
 	}
@@ -300,7 +301,8 @@ func TestInspectStoreUnusable(t *testing.T) {
 
 func TestVersion(t *testing.T) {
 	t.Parallel()
-	if out := ok(t, "", "version"); !strings.HasPrefix(out, "dlm ") || !strings.Contains(out, "; stores: consul, consuls, etcd, etcds, postgres, ") || !strings.HasSuffix(out, ", sqlite, zk, zks\n") {
+	if out := ok(t, "", "version"); !strings.HasPrefix(out, "dlm ") || !strings.Contains(out, "; stores: consul, consuls, ") ||
+		!strings.Contains(out, ", etcd, etcds, postgres, ") || !strings.Contains(out, ", sqlite, ") || !strings.HasSuffix(out, ", zk, zks\n") {
 		t.Errorf("got %q", out)
 	}
 	var v versionJSON
@@ -357,7 +359,7 @@ func TestUsage(t *testing.T) {
 		env  string // NAME=value
 		want string
 	}{
-		{nil, "", "say what to do"},
+		{nil, "", "missing command"},
 		{[]string{"bogus"}, "", "bogus"},
 		{[]string{"--bogus"}, "", "--bogus"},
 		{[]string{"ls", "a", "b"}, "", "at most 1"},
@@ -394,10 +396,10 @@ func TestUsage(t *testing.T) {
 		{run("--grace", "16s"), "", "at most 15s"},
 		{run("--grace", "2s"), "", "above 2s"},
 		{run(), "DLM_GRACE=1m", "at most 15s"},
-		{run("--backend", "bogus://x"), "", `--backend: unknown kind of store "bogus", must be one of: consul, consuls, etcd, etcds, postgres, `},
-		{run("--backend", "redis://h/x"), "", `--backend: the path is "x" where the number`},
+		{run("--backend", "bogus://x"), "", `--backend: unknown scheme "bogus", must be one of: consul, consuls, `},
+		{run("--backend", "redis://h/x"), "", `--backend: the path has "x" in place of a database number`},
 		{run("--backend", "sqlite://a,b"), "", "three slashes"},
-		{run("--backend", "/path"), "", "unknown kind of store"},
+		{run("--backend", "host:6379"), "", "write redis://HOST:PORT"},
 		{run("--backend", "sqlite://relative/path"), "", "three slashes"},
 		{run("--backend", "sqlite:relative"), "", "three slashes"},
 		{run("--backend", store+"?bogus=1"), "", `unknown parameter "bogus"`},
@@ -406,9 +408,9 @@ func TestUsage(t *testing.T) {
 		{run("--backend", store+"?liveness_window="), "", `liveness_window is ""`},
 		{run("--backend", store+"?liveness_window=-5s"), "", "between 100ms and 1h0m0s"},
 		{run("--backend", store+"?a=%zz"), "", "malformed parameters"},
-		{run("--backend", store+"#x"), "", "path and parameters only"},
+		{run("--backend", store+"#x"), "", "%23"},
 		{run("--backend", "sqlite://%zz"), "", "not a URL"},
-		{run(), "DLM_BACKEND=bogus://", "DLM_BACKEND: unknown kind of store"},
+		{run(), "DLM_BACKEND=bogus://", "DLM_BACKEND: unknown scheme"},
 	} {
 		env := map[string]string{"DLM_BACKEND": store}
 		if name, value, ok := strings.Cut(c.env, "="); ok {
@@ -434,8 +436,8 @@ func TestDefaultStore(t *testing.T) {
 		{map[string]string{"XDG_STATE_HOME": "relative", "HOME": "/home/x"}, "/home/x/.local/state/dlm/locks.db"},
 		{map[string]string{"HOME": "/home/x"}, "/home/x/.local/state/dlm/locks.db"},
 	} {
-		got, err := defaultFile(func(name string) (string, bool) { v, ok := c.env[name]; return v, ok })
-		if got != c.want || err != nil {
+		got, err := dlmurl.Parse(defaultBackend, func(name string) (string, bool) { v, ok := c.env[name]; return v, ok })
+		if err != nil || got.File != c.want {
 			t.Errorf("%v: got %q, %v, want %q", c.env, got, err, c.want)
 		}
 	}
@@ -485,11 +487,11 @@ func FuzzParseBackend(f *testing.F) {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		open, err := parseBackend(text, func(string) (string, bool) { return "/home/x", true })
+		open, err := dlmurl.Parse(text, func(string) (string, bool) { return "/home/x", true })
 		if (open == nil) == (err == nil) {
 			t.Errorf("got %v, %v", open != nil, err)
 		}
-		if scheme, _, _ := strings.Cut(strings.ToLower(text), ":"); err == nil && schemes[scheme].parse == nil {
+		if err == nil && (open.Open == nil || open.File == "" && len(open.Addrs) == 0) {
 			t.Errorf("%q was accepted", text)
 		}
 	})

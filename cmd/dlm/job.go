@@ -16,6 +16,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
+	"github.com/go-dlm/dlm/dlmurl"
 )
 
 const (
@@ -64,7 +65,7 @@ func newJob(a *app, opts runOptions, key string, args []string) *job {
 }
 
 // run is the whole job. The error carries the exit code.
-func (j *job) run(ctx context.Context, open opener) error {
+func (j *job) run(ctx context.Context, store *dlmurl.Store) error {
 	signal.Notify(j.signals, heeded(append(slices.Clone(endings), syscall.SIGUSR1, syscall.SIGUSR2)...)...)
 	defer signal.Stop(j.signals)
 	if !signal.Ignored(syscall.SIGPIPE) {
@@ -72,7 +73,7 @@ func (j *job) run(ctx context.Context, open opener) error {
 		signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	}
 	defer j.speak()()
-	m, err := j.acquire(ctx, open)
+	m, err := j.acquire(ctx, store)
 	if err != nil {
 		return err
 	}
@@ -162,7 +163,7 @@ func (j *job) notice(format string, args ...any) {
 
 // acquire opens the store and takes the lock. A signal ends it within a second,
 // whatever the store does.
-func (j *job) acquire(parent context.Context, open opener) (*dlm.Manager, error) {
+func (j *job) acquire(parent context.Context, store *dlmurl.Store) (*dlm.Manager, error) {
 	ctx, cancel := context.WithCancelCause(parent)
 	defer cancel(nil)
 	type result struct {
@@ -172,7 +173,12 @@ func (j *job) acquire(parent context.Context, open opener) (*dlm.Manager, error)
 	}
 	results := make(chan result, 1)
 	go func() {
-		m, err := open(&dlm.LockConfig{Observer: j})
+		backend, err := store.Open(ctx)
+		if err != nil {
+			results <- result{err: unavailable(ctx, store, err)}
+			return
+		}
+		m, err := dlm.NewManager(backend, &dlm.LockConfig{Observer: j})
 		if err != nil {
 			results <- result{err: err}
 			return

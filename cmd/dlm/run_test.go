@@ -118,7 +118,7 @@ func TestRunStoreUnusable(t *testing.T) {
 	mark := filepath.Join(dir, "started")
 	for _, path := range []string{garbage, garbage + "/below.db", dir, open + "/locks.db"} {
 		code, out, msg := runDLM(t, "sqlite://"+path, "run", "k", "--", "touch", mark)
-		if code != 69 || out != "" || !isMessage(msg, "the store cannot be used") || strings.Count(msg, "\n") != 1 {
+		if code != 69 || out != "" || !isMessage(msg, "cannot use sqlite at ") || strings.Count(msg, "\n") != 1 {
 			t.Errorf("%s: exit code %d, want 69: %s", path, code, msg)
 		}
 	}

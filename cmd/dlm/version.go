@@ -1,15 +1,20 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
-	"maps"
 	"runtime"
 	"runtime/debug"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
+
+	"github.com/go-dlm/dlm/dlmurl"
 )
+
+// buildVersion overrides the version in the build info. Release builds set it
+// with -ldflags "-X main.buildVersion=v1.2.3".
+var buildVersion string
 
 // versionJSON is what is known of this program.
 type versionJSON struct {
@@ -27,7 +32,7 @@ func (a *app) versionCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "version",
-		Short: "Print the version, and which stores are built in",
+		Short: "Print the version and the supported stores",
 		Args:  cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			v := version()
@@ -38,20 +43,20 @@ func (a *app) versionCommand() *cobra.Command {
 			return output(err)
 		},
 	}
-	cmd.Flags().BoolVar(&asJSON, "json", false, "print an object")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }
 
 func version() versionJSON {
 	v := versionJSON{
-		Version: "unknown", Go: runtime.Version(), OS: runtime.GOOS, Arch: runtime.GOARCH,
-		Backends: slices.Sorted(maps.Keys(schemes)),
+		Version: cmp.Or(buildVersion, "unknown"), Go: runtime.Version(), OS: runtime.GOOS, Arch: runtime.GOARCH,
+		Backends: dlmurl.Schemes(),
 	}
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
 		return v
 	}
-	if info.Main.Version != "" {
+	if buildVersion == "" && info.Main.Version != "" {
 		v.Version = info.Main.Version
 	}
 	for _, s := range info.Settings {

@@ -1,0 +1,100 @@
+package etcdlock
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/storeurl"
+)
+
+func init() { dlmurl.Register(parseURL, "etcd", "etcds") }
+
+const (
+	urlDialTimeout = 3 * time.Second
+	urlKeepAlive   = 5 * time.Second
+)
+
+func parseURL(text string, env dlmurl.Env) (*dlmurl.Store, error) {
+	u, err := storeurl.Parse(text, env)
+	if err != nil {
+		return nil, err
+	}
+	u.RejectStrayAt()
+	cfg, addrs := urlConfig(u)
+	opts := &Options{Prefix: u.Prefix(), WaiterTTL: u.Duration("waiter_ttl", time.Second, time.Hour)}
+	if len(opts.Prefix) > 128 || strings.ContainsRune(opts.Prefix, 0) {
+		u.Failf("the path is %q, must be up to 127 bytes without NUL", u.Path)
+	}
+	open := func(ctx context.Context) (driver.Backend, error) { return openURL(ctx, cfg, opts) }
+	return &dlmurl.Store{Name: "etcd", Addrs: addrs, TLS: cfg.TLS, Open: open}, u.Finish()
+}
+
+// urlConfig returns the client configuration and the addresses it dials.
+func urlConfig(u *storeurl.URL) (clientv3.Config, []string) {
+	endpoint := u.Endpoint("ETCDCTL_ENDPOINTS")
+	// Like etcdctl, use TLS for an endpoint without a scheme if a certificate is set.
+	implied := endpoint.FromEnv && endpoint.Scheme == "" && u.Getenv("ETCDCTL_CACERT")+u.Getenv("ETCDCTL_CERT") != ""
+	secure := u.Scheme == "etcds" || endpoint.Scheme == "https" || implied
+	cfg := clientv3.Config{
+		TLS:         u.TLS(secure, "etcds", storeurl.TLSEnv{CA: "ETCDCTL_CACERT", Cert: "ETCDCTL_CERT", Key: "ETCDCTL_KEY"}),
+		DialTimeout: urlDialTimeout, DialKeepAliveTime: urlKeepAlive, DialKeepAliveTimeout: urlKeepAlive,
+		Logger: zap.NewNop(),
+	}
+	cfg.Username, cfg.Password = urlCredentials(u)
+	if endpoint.Socket != "" {
+		cfg.Endpoints = []string{"unix://" + endpoint.Socket}
+		return cfg, []string{endpoint.Socket}
+	}
+	cfg.Endpoints = u.Addrs("2379")
+	return cfg, cfg.Endpoints
+}
+
+func urlCredentials(u *storeurl.URL) (user, password string) {
+	user, password = u.Username("DLM_ETCD_USER"), u.Secret("password", "DLM_ETCD_PASSWORD")
+	ctlUser, ctlPassword := u.Getenv("ETCDCTL_USER"), u.Getenv("ETCDCTL_PASSWORD")
+	if ctlPassword == "" {
+		ctlUser, ctlPassword, _ = strings.Cut(ctlUser, ":")
+	}
+	if user == "" && password+ctlPassword != "" {
+		user = ctlUser
+	}
+	if password == "" && user != "" && (ctlUser == "" || ctlUser == user) {
+		password = ctlPassword
+	}
+	if (user == "") != (password == "") {
+		u.Failf("user and password must be given together; set DLM_ETCD_USER and DLM_ETCD_PASSWORD")
+	}
+	return user, password
+}
+
+func openURL(ctx context.Context, cfg clientv3.Config, opts *Options) (driver.Backend, error) {
+	// The client authenticates in New, under the context that also bounds its life.
+	life, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	cfg.Context = life
+	stop := context.AfterFunc(ctx, cancel)
+	client, err := clientv3.New(cfg)
+	interrupted := !stop()
+	if err != nil {
+		cancel()
+		return nil, errors.Join(ctx.Err(), err)
+	}
+	closeClient := func() error {
+		defer cancel()
+		if err := client.Close(); !errors.Is(err, context.Canceled) {
+			return err
+		}
+		return nil
+	}
+	if interrupted {
+		return nil, errors.Join(ctx.Err(), closeClient())
+	}
+	b, err := New(client, opts)
+	return storeurl.Adopt(b, err, closeClient)
+}

@@ -1,0 +1,121 @@
+package pglock
+
+import (
+	"context"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/storeurl"
+)
+
+func init() { dlmurl.Register(parseURL, "postgres", "postgresql") }
+
+// urlParams are dlm's own parameters. All others go to pgx.
+var urlParams = []string{
+	"schema", "prefix", "mode", "create_schema", "pgbouncer", "password_file",
+	"liveness_window", "keep_tokens", "poll_interval", "session_timeout",
+}
+
+// postgresURL is a parsed URL or libpq key=value string.
+type postgresURL struct {
+	pool     *pgxpool.Config
+	opts     Options
+	advisory *AdvisoryOptions // nil for locks in tables
+	create   bool
+}
+
+func parseURL(text string, env dlmurl.Env) (*dlmurl.Store, error) {
+	p, err := newPostgresURL(text, env)
+	if err != nil {
+		return nil, err
+	}
+	store := &dlmurl.Store{Name: "postgres", Addrs: urlAddrs(p.pool), NegotiatesTLS: true, Open: p.open}
+	if p.create {
+		store.Notes = []driver.Finding{{
+			Check:  "create_schema",
+			Detail: "with create_schema=true, every command, including doctor, creates or upgrades the tables if needed",
+		}}
+	}
+	return store, nil
+}
+
+func newPostgresURL(text string, env dlmurl.Env) (*postgresURL, error) {
+	pool, u, err := splitConnString(text, env)
+	if err != nil {
+		return nil, err
+	}
+	p := &postgresURL{pool: pool, create: u.Bool("create_schema")}
+	if pool.ConnConfig.Database == "" {
+		// libpq would fall back to the user name, giving each user different locks.
+		u.Failf("the name of the database is missing; write postgres://HOST/DATABASE or set PGDATABASE")
+	}
+	if u.Params.Has("password_file") {
+		pool.ConnConfig.Password = u.Secret("password")
+	}
+	p.opts.Schema, p.opts.Prefix = urlIdentifier(u, "schema", 63), urlIdentifier(u, "prefix", 32)
+	p.takeMode(u)
+	// Table mode detects a pooler by itself.
+	if u.Bool("pgbouncer") && p.advisory != nil {
+		u.Failf("mode=advisory needs its own session and cannot be combined with pgbouncer=true; connect directly")
+	}
+	return p, u.Finish()
+}
+
+func urlIdentifier(u *storeurl.URL, name string, maxLen int) string {
+	value, _ := u.Take(name)
+	if len(value) > maxLen || !utf8.ValidString(value) || strings.ContainsRune(value, 0) {
+		u.Failf("parameter %s is %q, must be up to %d bytes of UTF-8", name, value, maxLen)
+	}
+	return value
+}
+
+func (p *postgresURL) takeMode(u *storeurl.URL) {
+	switch mode, given := u.Take("mode"); {
+	case mode == "advisory":
+		p.advisory = &AdvisoryOptions{
+			Schema: p.opts.Schema, Prefix: p.opts.Prefix, SessionTimeout: u.Duration("session_timeout", 2*time.Second, time.Hour),
+		}
+		for _, name := range []string{"liveness_window", "keep_tokens", "poll_interval"} {
+			if u.Params.Has(name) {
+				u.Failf("parameter %s cannot be combined with mode=advisory", name)
+			}
+		}
+	case given && mode != "table":
+		u.Failf("parameter mode is %q, must be table or advisory", mode)
+	case u.Params.Has("session_timeout"):
+		u.Failf("parameter session_timeout needs mode=advisory")
+	default:
+		p.opts.LivenessWindow = u.Duration("liveness_window", 100*time.Millisecond, time.Hour)
+		p.opts.KeepTokens = u.Duration("keep_tokens", time.Minute, 366*24*time.Hour)
+		p.opts.PollInterval = u.Duration("poll_interval", 10*time.Millisecond, time.Minute)
+	}
+}
+
+func (p *postgresURL) open(ctx context.Context) (driver.Backend, error) {
+	pool, err := pgxpool.NewWithConfig(context.WithoutCancel(ctx), p.pool.Copy())
+	if err != nil {
+		return nil, err
+	}
+	b, err := p.newBackend(ctx, pool)
+	return storeurl.Adopt(b, err, func() error {
+		pool.Close()
+		return nil
+	})
+}
+
+func (p *postgresURL) newBackend(ctx context.Context, pool *pgxpool.Pool) (driver.Backend, error) {
+	if p.create {
+		if err := CreateSchema(ctx, pool, &p.opts); err != nil {
+			return nil, err
+		}
+	}
+	if p.advisory != nil {
+		return NewAdvisory(pool, p.advisory)
+	}
+	return New(pool, &p.opts)
+}

@@ -1,0 +1,134 @@
+package pglock
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/internal/storeurl"
+)
+
+const (
+	urlConnectTimeout = 3 * time.Second
+	urlMaxConns       = 8
+)
+
+// splitConnString separates pgx's configuration from dlm's parameters.
+func splitConnString(text string, env dlmurl.Env) (*pgxpool.Config, *storeurl.URL, error) {
+	if !strings.HasPrefix(text, "postgres:") && !strings.HasPrefix(text, "postgresql:") {
+		return splitKeywords(text, env)
+	}
+	u, err := storeurl.Parse(text, env)
+	if err != nil {
+		return nil, nil, err
+	}
+	u.RejectStrayAt()
+	if strings.Count(u.EscapedPath(), "/") > 1 {
+		u.Failf("the path has too many parts, must be the name of a database")
+	}
+	if u.Params.Has("sslmode") && u.Params.Get("sslmode") == "" {
+		u.Failf("parameter sslmode is empty") // pgx would allow plaintext
+	}
+	pool, err := parsePoolConfig(pgxURL(u))
+	u.Check(err)
+	return pool, u, u.Err()
+}
+
+// splitKeywords lets pgx parse a key=value string. It files keys that it does
+// not know, which include dlm's, as server settings.
+func splitKeywords(text string, env dlmurl.Env) (*pgxpool.Config, *storeurl.URL, error) {
+	pool, err := parsePoolConfig(text)
+	if err != nil {
+		return nil, nil, err
+	}
+	conn := pool.ConnConfig
+	if strings.Contains(conn.Host+conn.User+conn.Database, ";") {
+		return nil, nil, errors.New("separate key=value pairs with spaces, not semicolons")
+	}
+	params := url.Values{}
+	for _, name := range urlParams {
+		if value, ok := conn.RuntimeParams[name]; ok {
+			params.Set(name, value)
+			delete(conn.RuntimeParams, name)
+		}
+	}
+	return pool, storeurl.FromParams(params, env), nil
+}
+
+// pgxURL takes pgx's parameters from u and returns a strictly encoded URL.
+func pgxURL(u *storeurl.URL) string {
+	var query []string
+	for pair := range strings.SplitSeq(u.RawQuery, "&") {
+		rawName, rawValue, _ := strings.Cut(pair, "=")
+		name, _ := url.QueryUnescape(rawName) // storeurl.Parse has checked the encoding
+		if pair == "" || slices.Contains(urlParams, name) {
+			continue
+		}
+		// libpq reads + literally. Only in options does it stand for a space.
+		value, _ := u.Take(name)
+		if name != "options" {
+			value, _ = url.PathUnescape(rawValue)
+		}
+		query = append(query, rawName+"="+strings.ReplaceAll(url.QueryEscape(value), "+", "%20"))
+	}
+	hosts := slices.Clone(u.Hosts)
+	for i, host := range hosts {
+		if strings.HasPrefix(host, "[") {
+			hosts[i] = strings.ReplaceAll(host, "%", "%25") // an IPv6 zone
+		}
+	}
+	text := "postgres://"
+	if u.User != nil {
+		text += u.User.String() + "@"
+	}
+	return strings.TrimSuffix(text+strings.Join(hosts, ",")+cmp.Or(u.EscapedPath(), "/")+"?"+strings.Join(query, "&"), "?")
+}
+
+func parsePoolConfig(text string) (*pgxpool.Config, error) {
+	pool, err := pgxpool.ParseConfig(text)
+	if err != nil {
+		return nil, withoutConnString(err)
+	}
+	if !strings.Contains(text, "pool_max_conns") {
+		pool.MaxConns = urlMaxConns
+	}
+	conn := pool.ConnConfig
+	conn.ConnectTimeout = cmp.Or(conn.ConnectTimeout, urlConnectTimeout)
+	conn.RuntimeParams["application_name"] = cmp.Or(conn.RuntimeParams["application_name"], "dlm")
+	return pool, nil
+}
+
+// withoutConnString removes the input from a pgx error, where passwords are
+// redacted only on a best-effort basis.
+func withoutConnString(err error) error {
+	if file, ok := errors.AsType[*fs.PathError](err); ok {
+		return fmt.Errorf("%w: %w", dlmurl.ErrFile, file)
+	}
+	if parse, ok := errors.AsType[*pgconn.ParseConfigError](err); ok {
+		parse.ConnString = ""
+	}
+	text := strings.TrimPrefix(err.Error(), "cannot parse ``: ")
+	if strings.HasPrefix(text, "failed to parse as keyword/value") {
+		text = "malformed key=value string; put values that contain spaces in single quotes"
+	}
+	return errors.New(text)
+}
+
+func urlAddrs(pool *pgxpool.Config) []string {
+	_, first := pgconn.NetworkAddress(pool.ConnConfig.Host, pool.ConnConfig.Port)
+	addrs := []string{first}
+	for _, fallback := range pool.ConnConfig.Fallbacks {
+		_, addr := pgconn.NetworkAddress(fallback.Host, fallback.Port)
+		addrs = append(addrs, addr)
+	}
+	return slices.Compact(addrs)
+}

@@ -1,0 +1,88 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/dlmurl"
+)
+
+const (
+	defaultConnectTimeout = 5 * time.Second
+	minConnectTimeout     = time.Millisecond
+	maxConnectTimeout     = 24 * time.Hour
+	// closePatience bounds closing a manager.
+	closePatience = time.Second
+)
+
+// closeManager closes a manager and releases its locks. It returns after the
+// timeout even if the store hangs.
+func closeManager(m *dlm.Manager, timeout time.Duration) {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	go func() {
+		defer cancel()
+		_ = m.Close(ctx)
+	}()
+	<-ctx.Done()
+}
+
+// withManager calls fn with a manager on the selected store and a context that
+// a signal cancels.
+func (a *app) withManager(ctx context.Context, fn func(context.Context, *dlm.Manager) error) error {
+	store, err := a.store()
+	if err != nil {
+		return err
+	}
+	return a.withManagerOn(ctx, store, fn)
+}
+
+func (a *app) withManagerOn(ctx context.Context, store *dlmurl.Store, fn func(context.Context, *dlm.Manager) error) error {
+	return interruptible(ctx, func(ctx context.Context) error {
+		openCtx, cancel := context.WithTimeout(ctx, a.connectTimeout)
+		defer cancel()
+		backend, err := store.Open(openCtx)
+		if err != nil {
+			return unavailable(ctx, store, err)
+		}
+		m, err := dlm.NewManager(backend, &dlm.LockConfig{CallTimeout: a.connectTimeout})
+		if err != nil {
+			return classify(err)
+		}
+		defer closeManager(m, closePatience)
+		return storeError(ctx, store, fn(ctx, m))
+	})
+}
+
+// interruptible calls fn with a context that a signal cancels. After a signal,
+// the exit code is that of the signal.
+func interruptible(ctx context.Context, fn func(context.Context) error) error {
+	ctx, stop := signalContext(ctx)
+	defer stop()
+	err := fn(ctx)
+	if cause := context.Cause(ctx); errors.As(cause, new(signalError)) {
+		return &exitError{code: codeOf(cause)}
+	}
+	return err
+}
+
+// storeError is classify, with the address and cause for a failure of the store.
+func storeError(ctx context.Context, store *dlmurl.Store, err error) error {
+	if err == nil || errors.As(err, new(*exitError)) || codeOf(err) != exitStore {
+		return classify(err)
+	}
+	return unavailable(ctx, store, err)
+}
+
+// unavailable reports that the store cannot be used.
+func unavailable(ctx context.Context, store *dlmurl.Store, err error) error {
+	return exitWith(exitStore, "cannot use %v: %s", store, explain(ctx, store, err))
+}
+
+// timedOut describes a store that did not respond within --connect-timeout.
+// lastErr is the last failed request, or nil.
+func (a *app) timedOut(ctx context.Context, store *dlmurl.Store, lastErr error) string {
+	return fmt.Sprintf("%v timed out after %v (--connect-timeout): %s", store, a.connectTimeout, explain(ctx, store, lastErr))
+}

@@ -1,0 +1,95 @@
+package main
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/dlmurl"
+)
+
+// probeTimeout bounds the search for the cause of a failure.
+const probeTimeout = 500 * time.Millisecond
+
+// libraryPrefix matches the parts of an error chain that only name a Go package
+// or an error class.
+var libraryPrefix = regexp.MustCompile(`\b(dlm: (invalid argument: |request not applied: )?|(redis|pg|etcd|consul|zk|sqlite)lock: )`)
+
+// plainError returns the text of a library error for an operator.
+func plainError(err error) string {
+	if op, ok := errors.AsType[*dlm.Error](err); ok {
+		err = op.Err
+	}
+	text := libraryPrefix.ReplaceAllString(err.Error(), "")
+	return strings.ReplaceAll(text, context.DeadlineExceeded.Error(), "timed out")
+}
+
+// explain names the cause of a failure; err is nil if no request has finished.
+// Most clients retry internally and report only a timeout, so explain connects
+// to the store's addresses once more to see which step fails.
+func explain(ctx context.Context, store *dlmurl.Store, err error) string {
+	if errors.Is(err, dlm.ErrInvalid) {
+		return plainError(err) // the server responded
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	causes := make([]string, len(store.Addrs))
+	var wg sync.WaitGroup
+	for i, addr := range store.Addrs {
+		wg.Go(func() { causes[i] = probeAddr(ctx, store, addr) })
+	}
+	wg.Wait()
+	causes = slices.DeleteFunc(causes, func(cause string) bool { return cause == "" })
+	switch {
+	case len(causes) > 0 && len(causes) == len(store.Addrs):
+	case err != nil:
+		causes = append(causes, plainError(err))
+	case store.File != "":
+		causes = append(causes, "the file is busy")
+	default:
+		causes = append(causes, "the server accepts connections but does not respond")
+	}
+	return strings.Join(causes, "; ")
+}
+
+// probeAddr describes what is wrong with the connection to addr, or returns "".
+func probeAddr(ctx context.Context, store *dlmurl.Store, addr string) string {
+	network := "tcp"
+	if strings.HasPrefix(addr, "/") {
+		network = "unix"
+	}
+	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
+	if err != nil {
+		return err.Error()
+	}
+	defer conn.Close()
+	if store.NegotiatesTLS || network == "unix" {
+		return ""
+	}
+	config := store.TLS.Clone()
+	if config == nil {
+		config = &tls.Config{MinVersion: tls.VersionTLS12}
+	}
+	if config.ServerName == "" {
+		config.ServerName, _, _ = net.SplitHostPort(addr)
+	}
+	err = tls.Client(conn, config).HandshakeContext(ctx)
+	untrusted := errors.As(err, new(*tls.CertificateVerificationError))
+	switch {
+	case store.TLS == nil && (err == nil || untrusted):
+		return addr + " expects TLS; add an s to the URL's scheme, as in rediss:// or etcds://"
+	case store.TLS == nil, err == nil:
+		return ""
+	case untrusted:
+		return fmt.Sprintf("TLS handshake with %s failed (%v); check the URL's ca and server_name parameters", addr, err)
+	}
+	return fmt.Sprintf("TLS handshake with %s failed (%s); if the port is plaintext, use the scheme without TLS", addr, plainError(err))
+}

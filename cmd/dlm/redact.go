@@ -1,0 +1,63 @@
+package main
+
+import (
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/go-dlm/dlm/dlmurl"
+)
+
+// redact hides the secrets of URLs that appear anywhere on the command line. A
+// URL in the wrong position is echoed as a key, a command or a flag value.
+func (a *app) redact(text string) string {
+	for _, arg := range a.args {
+		if strings.HasPrefix(arg, "-") {
+			_, arg, _ = strings.Cut(arg, "=")
+		}
+		if !strings.Contains(arg, "://") && !strings.Contains(arg, "password") {
+			continue
+		}
+		if safe := dlmurl.Redact(arg); safe != arg {
+			text = strings.NewReplacer(strconv.Quote(arg), strconv.Quote(safe), shellQuote(arg), shellQuote(safe), arg, safe).Replace(text)
+		}
+	}
+	return text
+}
+
+// redactingWriter applies redact to each write.
+type redactingWriter struct {
+	app *app
+	w   io.Writer
+}
+
+func (r redactingWriter) Write(p []byte) (int, error) {
+	if _, err := io.WriteString(r.w, r.app.redact(string(p))); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
+
+// isStoreURL reports whether text starts with a registered scheme.
+func isStoreURL(text string) bool {
+	scheme, _, ok := strings.Cut(text, "://")
+	return ok && slices.Contains(dlmurl.Schemes(), scheme)
+}
+
+// warnIfURL warns about a store URL given in place of a key.
+func (a *app) warnIfURL(key string) {
+	if isStoreURL(key) && a.backend == "" {
+		a.say("warning: %s is used as a key; to select a store, write --backend URL", quote(key))
+	}
+}
+
+// syntaxError reports an error from the command line parser, which may quote
+// any part of an argument.
+func (a *app) syntaxError(err error, command string) *exitError {
+	hint := "see " + command + " --help"
+	if a.backend == "" && slices.ContainsFunc(a.args, func(arg string) bool { return isStoreURL(arg) || strings.HasPrefix(arg, "-backend") }) {
+		hint = "to select a store, write --backend URL"
+	}
+	return usageError("%s; %s", dlmurl.Redact(err.Error()), hint)
+}

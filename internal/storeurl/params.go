@@ -1,0 +1,83 @@
+package storeurl
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+)
+
+// Check records err unless an error is already recorded.
+func (u *URL) Check(err error) {
+	if u.err == nil {
+		u.err = err
+	}
+}
+
+// Failf records a new error.
+func (u *URL) Failf(format string, args ...any) { u.Check(fmt.Errorf(format, args...)) }
+
+// Err returns the first recorded error.
+func (u *URL) Err() error {
+	if u.err != nil && u.strayAt() {
+		return errStrayAt // the recorded error may quote part of a password
+	}
+	return u.err
+}
+
+// Finish rejects parameters that were not taken and returns the first error.
+func (u *URL) Finish() error {
+	for _, name := range slices.Sorted(maps.Keys(u.Params)) {
+		u.Failf("unknown parameter %q", name)
+	}
+	return u.Err()
+}
+
+// Take removes a parameter and reports whether it was present.
+func (u *URL) Take(name string) (string, bool) {
+	list, ok := u.Params[name]
+	if !ok {
+		return "", false
+	}
+	delete(u.Params, name)
+	if len(list) > 1 {
+		u.Failf("parameter %s is given %d times", name, len(list))
+	}
+	return list[0], true
+}
+
+// Bool takes a boolean parameter. It returns false if the parameter is absent.
+func (u *URL) Bool(name string) bool {
+	text, ok := u.Take(name)
+	value, err := strconv.ParseBool(text)
+	if ok && err != nil {
+		u.Failf("parameter %s is %q, must be true or false", name, text)
+	}
+	return value
+}
+
+// Duration takes a duration parameter. It returns 0 if the parameter is absent.
+func (u *URL) Duration(name string, least, most time.Duration) time.Duration {
+	return bounded(u, name, "a duration such as 10s", time.ParseDuration, least, most)
+}
+
+// Int takes an integer parameter. It returns 0 if the parameter is absent.
+func (u *URL) Int(name string, least, most int) int {
+	return bounded(u, name, "a number", strconv.Atoi, least, most)
+}
+
+func bounded[T int | time.Duration](u *URL, name, kind string, parse func(string) (T, error), least, most T) T {
+	text, ok := u.Take(name)
+	if !ok {
+		return 0
+	}
+	value, err := parse(text)
+	switch {
+	case err != nil:
+		u.Failf("parameter %s is %q, must be %s", name, text, kind)
+	case value < least || value > most:
+		u.Failf("parameter %s is %v, must be between %v and %v", name, value, least, most)
+	}
+	return value
+}

@@ -1,0 +1,83 @@
+package storeurl
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"os"
+	"path/filepath"
+)
+
+// TLSEnv names the environment variables that stand in for absent TLS
+// parameters. No variable can turn certificate verification off.
+type TLSEnv struct{ CA, CADir, Cert, Key, ServerName string }
+
+// TLS takes the parameters ca, cert, key, server_name and insecure, and loads
+// the files. Unless secure is set, it returns nil and rejects those parameters
+// with a pointer to secureScheme.
+func (u *URL) TLS(secure bool, secureScheme string, env TLSEnv) *tls.Config {
+	if !secure {
+		for _, name := range []string{"ca", "cert", "key", "server_name", "insecure"} {
+			if value, _ := u.Take(name); value != "" {
+				u.Failf("parameter %s needs TLS; use %s://", name, secureScheme)
+			}
+		}
+		return nil
+	}
+	config := &tls.Config{MinVersion: tls.VersionTLS12, InsecureSkipVerify: u.Bool("insecure")}
+	if config.InsecureSkipVerify && u.Params.Get("ca") != "" {
+		u.Failf("parameters insecure and ca cannot be combined")
+	}
+	config.ServerName, _ = u.setting("server_name", env.ServerName)
+	cert, certSource := u.setting("cert", env.Cert)
+	key, keySource := u.setting("key", env.Key)
+	if (cert == "") != (key == "") {
+		u.Failf("%s and %s must be given together", certSource, keySource)
+	}
+	var err error
+	if ca, source := u.setting("ca", env.CA, env.CADir); ca != "" {
+		if config.RootCAs, err = loadCAs(ca); err != nil {
+			u.failFile(source, err)
+		}
+	}
+	if cert != "" {
+		pair, err := tls.LoadX509KeyPair(cert, key)
+		if err != nil {
+			u.failFile(certSource+" or "+keySource, err)
+		}
+		config.Certificates = []tls.Certificate{pair}
+	}
+	return config
+}
+
+// setting returns a parameter or the first variable that is set, and its name.
+func (u *URL) setting(param string, variables ...string) (value, source string) {
+	value, given := u.Take(param)
+	for _, name := range variables {
+		if !given && name != "" && u.Getenv(name) != "" {
+			return u.Getenv(name), name
+		}
+	}
+	return value, "parameter " + param
+}
+
+// loadCAs reads a PEM file, or all PEM files in a directory.
+func loadCAs(path string) (*x509.CertPool, error) {
+	pem, err := os.ReadFile(path)
+	if err != nil {
+		entries, dirErr := os.ReadDir(path)
+		if dirErr != nil {
+			return nil, err
+		}
+		for _, entry := range entries {
+			// Subdirectories and unreadable private keys are skipped.
+			data, _ := os.ReadFile(filepath.Join(path, entry.Name()))
+			pem = append(append(pem, data...), '\n')
+		}
+	}
+	pool := x509.NewCertPool()
+	if !pool.AppendCertsFromPEM(pem) {
+		return nil, fmt.Errorf("no certificate in %s", path)
+	}
+	return pool, nil
+}
