@@ -21,7 +21,7 @@ const oldest = "3.4"
 // locks, it fails, and the next call looks again.
 func (b *Backend) setup(ctx context.Context) error {
 	b.mu.Lock()
-	looked := b.looked
+	looked := b.version != ""
 	b.mu.Unlock()
 	if looked {
 		return nil
@@ -38,7 +38,7 @@ func (b *Backend) setup(ctx context.Context) error {
 		return problem(ProblemTooOld, nil, "etcd %s, must be %s or later", status.Version, oldest)
 	}
 	b.mu.Lock()
-	b.looked = true
+	b.version = status.Version
 	b.mu.Unlock()
 	return nil
 }
@@ -93,31 +93,42 @@ func (c *checkup) brief() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(c.ctx, checkPatience)
 }
 
-// members looks at each member that the client knows.
-func (c *checkup) members() {
-	answered := 0
-	endpoints := c.b.client.Endpoints()
-	for _, endpoint := range endpoints {
-		ctx, cancel := c.brief()
-		status, err := c.b.client.Status(ctx, endpoint)
-		cancel()
-		if err != nil {
-			c.add("member", driver.SeverityWarning, endpoint, "does not answer: "+classifyFirst(c.ctx, err, c.b.opts.Prefix).Error(),
-				"start it, or leave it out")
-			continue
-		}
-		answered++
-		c.version(endpoint, status.Version)
-		if status.Leader == 0 {
-			c.add("leader", driver.SeverityCritical, endpoint, "has no leader", "start a majority of the members")
-		}
-		if status.IsLearner {
-			c.add("member", driver.SeverityWarning, endpoint, "is a learner, which answers no requests for locks", "leave it out")
-		}
-		c.space(endpoint, status)
+// member checks one endpoint, and reports whether it responded.
+func (c *checkup) member(endpoint string) bool {
+	ctx, cancel := c.brief()
+	defer cancel()
+	status, err := c.b.client.Status(ctx, endpoint)
+	switch err = classifyFirst(c.ctx, err, c.b.opts.Prefix); {
+	case is(err, ProblemPermission), is(err, ProblemAuth):
+		c.add("version", driver.SeverityUnknown, endpoint, "this user may not read the member's version, leader or database size",
+			"run the check as a user with the root role")
+		return true
+	case err != nil:
+		c.add("member", driver.SeverityWarning, endpoint, "does not respond: "+err.Error(), "start it, or remove it from the endpoints")
+		return false
 	}
-	if answered == 0 {
-		c.add("member", driver.SeverityCritical, "", "no member answers", "")
+	c.found = append(c.found, versionFinding(endpoint, status.Version))
+	if warning := c.b.tokenRefreshWarning(status.Version); warning != "" {
+		c.add("authentication", driver.SeverityWarning, endpoint, warning, tokenRefreshFix)
+	}
+	if status.Leader == 0 {
+		c.add("leader", driver.SeverityCritical, endpoint, "has no leader", "start a majority of the members")
+	}
+	if status.IsLearner {
+		c.add("member", driver.SeverityWarning, endpoint, "is a learner, which does not serve lock requests", "remove it from the endpoints")
+	}
+	c.space(endpoint, status)
+	return true
+}
+
+// members checks each endpoint, and the size of the cluster.
+func (c *checkup) members() {
+	endpoints, responded := c.b.client.Endpoints(), false
+	for _, endpoint := range endpoints {
+		responded = c.member(endpoint) || responded
+	}
+	if !responded {
+		c.add("member", driver.SeverityCritical, "", "no member responds", "check the endpoints and the network")
 		return
 	}
 	ctx, cancel := c.brief()
@@ -125,10 +136,14 @@ func (c *checkup) members() {
 	list, err := c.b.client.MemberList(ctx)
 	switch {
 	case err != nil:
-		c.add("members", driver.SeverityUnknown, "", "the list of members cannot be had: "+err.Error(), "")
+		c.add("members", driver.SeverityUnknown, "", "cannot list the members: "+err.Error(), "")
+	case fromProxy(list):
+		c.add("members", driver.SeverityUnknown, "", "the endpoint is a gRPC proxy, which hides the cluster's members",
+			"also run the check against the members")
+		return
 	case len(list.Members) == 1:
-		c.add("members", driver.SeverityWarning, "", "there is one member; while it is down there are no locks",
-			"run three members or five")
+		c.add("members", driver.SeverityWarning, "", "there is one member; locks are unavailable while it is down",
+			"run three or five members")
 	case len(list.Members)%2 == 0:
 		c.add("members", driver.SeverityWarning, "", fmt.Sprintf("there are %d members, which survive no more failures than %d",
 			len(list.Members), len(list.Members)-1), "run an odd number of members")
@@ -136,24 +151,8 @@ func (c *checkup) members() {
 		c.add("members", driver.SeverityOK, "", fmt.Sprintf("there are %d members", len(list.Members)), "")
 	}
 	if err == nil && len(list.Members) > 1 && len(endpoints) == 1 {
-		c.add("endpoints", driver.SeverityWarning, "", "the client knows one of several members, and fails with it",
-			"name all members")
-	}
-}
-
-// version judges a member's version.
-func (c *checkup) version(endpoint, version string) {
-	switch {
-	case older(version, oldest):
-		c.add("version", driver.SeverityCritical, endpoint, "runs etcd "+version, "upgrade to "+oldest+" or later")
-	case older(version, "3.4.26"), !older(version, "3.5") && older(version, "3.5.9"):
-		// etcd-io/etcd #15247: a leader that has been replaced and does not know
-		// goes on confirming and revoking leases.
-		c.add("version", driver.SeverityWarning, endpoint,
-			"runs etcd "+version+", whose former leader can still renew or revoke leases for an election timeout",
-			"upgrade to 3.4.26, 3.5.9 or later")
-	default:
-		c.add("version", driver.SeverityOK, endpoint, "runs etcd "+version, "")
+		c.add("endpoints", driver.SeverityWarning, "", "the client has only one endpoint, so it cannot fail over",
+			"list all members as endpoints")
 	}
 }
 
@@ -164,10 +163,10 @@ func (c *checkup) space(endpoint string, s *clientv3.StatusResponse) {
 		quota, assumed = 2<<30, " (if the quota is the default)" // older servers do not say
 	}
 	percent := 100 * s.DbSize / quota
-	detail := fmt.Sprintf("the database takes %d%% of its quota%s", percent, assumed)
+	detail := fmt.Sprintf("the database uses %d%% of its quota%s", percent, assumed)
 	if percent >= 80 {
 		c.add("space", driver.SeverityWarning, endpoint, detail,
-			"have the history compacted (--auto-compaction-retention) and defragment; at 100% there are no locks")
+			"compact the history (--auto-compaction-retention) and defragment; at 100% acquisitions fail")
 		return
 	}
 	c.add("space", driver.SeverityOK, endpoint, detail, "")
@@ -184,7 +183,7 @@ func (c *checkup) alarms() {
 	for _, a := range list.Alarms {
 		switch a.Alarm {
 		case pb.AlarmType_NOSPACE:
-			c.add("alarms", driver.SeverityCritical, "", fmt.Sprintf("member %x has raised NOSPACE: no locks can be had", a.MemberID),
+			c.add("alarms", driver.SeverityCritical, "", fmt.Sprintf("member %x has raised NOSPACE: acquisitions fail", a.MemberID),
 				"compact, defragment, and disarm the alarm")
 		case pb.AlarmType_CORRUPT:
 			c.add("alarms", driver.SeverityCritical, "", fmt.Sprintf("member %x has raised CORRUPT: the members' data differ", a.MemberID),
@@ -205,9 +204,9 @@ func (c *checkup) rights() {
 	_, err := c.b.client.Txn(ctx).If(clientv3.Compare(clientv3.CreateRevision(name), "=", -1)).
 		Then(clientv3.OpPut(name, "")).
 		Else(clientv3.OpGet(c.b.opts.Prefix, clientv3.WithRange(after(c.b.opts.Prefix)), clientv3.WithLimit(1))).Commit()
-	switch err = classify(c.ctx, err, c.b.opts.Prefix); {
+	switch err = c.b.diagnose(classify(c.ctx, err, c.b.opts.Prefix)); {
 	case err == nil:
-		c.add("rights", driver.SeverityOK, "", "the user may read and write what locks need", "")
+		c.add("rights", driver.SeverityOK, "", "the user can read and write the prefix", "")
 	case is(err, ProblemPermission):
 		c.add("rights", driver.SeverityCritical, "", err.Error(),
 			fmt.Sprintf("etcdctl role grant-permission ROLE --prefix=true readwrite %q", c.b.opts.Prefix))
@@ -239,7 +238,7 @@ func compacted(err error) driver.Finding {
 	switch {
 	case err == nil:
 		f.Severity = driver.SeverityWarning
-		f.Detail = fmt.Sprintf("the last %d revisions have not been compacted; they take space, and a question about a key walks over all processes that asked for it", longHistory)
+		f.Detail = fmt.Sprintf("the last %d revisions have not been compacted; they use space and slow down lock requests", longHistory)
 		f.Fix = "start the members with --auto-compaction-mode=periodic --auto-compaction-retention=5m, or less if the cluster " +
 			"has more than 300 revisions a second, or compact in another way"
 	case says(err, rpctypes.ErrCompacted):
@@ -257,7 +256,7 @@ func (c *checkup) lease() {
 	defer cancel()
 	granted, err := c.b.client.Grant(ctx, 1)
 	if err != nil {
-		c.add("lease", driver.SeverityCritical, "", "no lease can be had: "+err.Error(), "")
+		c.add("lease", driver.SeverityCritical, "", "cannot create a lease: "+err.Error(), "")
 		return
 	}
 	c.b.revoke(granted.ID)

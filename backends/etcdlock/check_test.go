@@ -29,3 +29,16 @@ func TestCompacted(t *testing.T) {
 		}
 	}
 }
+
+func TestVersionThresholds(t *testing.T) {
+	t.Parallel()
+	for version, upgrade := range map[string]string{
+		"3.3.27": "3.4", "3.4.26": "3.4.42", "3.4.41": "3.4.42", "3.4.42": "",
+		"3.5.9": "3.5.28", "3.5.22": "3.5.28", "3.5.28": "", "3.6.4": "3.6.9", "3.6.9": "", "3.7.3": "", "3.40.0": "",
+	} {
+		f := versionFinding("", version)
+		if (f.Severity == driver.SeverityOK) != (upgrade == "") || upgrade != "" && f.Fix != "upgrade to "+upgrade+" or later" {
+			t.Errorf("%s: %+v, want an upgrade to %q", version, f, upgrade)
+		}
+	}
+}

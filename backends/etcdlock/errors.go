@@ -125,7 +125,7 @@ func classify(ctx context.Context, err error, place string) error {
 		return err
 	}
 	if end := ctx.Err(); end != nil {
-		return fmt.Errorf("etcdlock: no reply yet: %w", end)
+		return fmt.Errorf("etcdlock: no response: %w", end)
 	}
 	// The server may notice the end of the context before we do.
 	if end := serverEnded(ctx, err); end != nil {
@@ -143,7 +143,7 @@ func classify(ctx context.Context, err error, place string) error {
 		case r.mends:
 			return passing(r.is, err)
 		case r.is == ProblemPermission:
-			return problem(r.is, err, "read and write the keys that begin with %q", place)
+			return problem(r.is, err, "the user needs readwrite permission on prefix %q", place)
 		}
 		return problem(r.is, err, "")
 	}

@@ -39,8 +39,9 @@ type Backend struct {
 
 	mu        sync.Mutex
 	ended     bool
-	looked    bool // the server does for locks
-	renewing  bool // the goroutine that renews leases runs
+	version   string // of the server, once it has been accepted
+	revision  int64  // the highest seen in a transaction or watch response
+	renewing  bool   // the goroutine that renews leases runs
 	entries   map[id]*entry
 	slots     map[string]*slots  // by lock
 	doomed    map[made]struct{}  // tickets that are being deleted
@@ -91,8 +92,6 @@ type entry struct {
 	rev     int64     // create revision: ticket and token; 0 if it is not known to exist
 	mod     int64     // revision of its last write that is known
 	granted bool
-	next    bool  // it holds the lock as soon as what it waits for is gone
-	ahead   int64 // the ticket it waits for, if that is one
 	session *session
 	// drift are the leases to which it may have been moved instead, by requests that were
 	// not answered.
@@ -103,14 +102,9 @@ type entry struct {
 
 	// What follows belongs to the listener.
 
-	watch   *watch           // what it waits for, or its own key
-	before  *watch           // what was made before that, see foresee
-	closer  bool             // that is gone since its place was looked at
-	place   driver.HeldError // as last seen
-	looked  time.Time        // when that was
-	need    int              // how many of those ahead have to leave
-	queued  bool             // it is in a listener's list of what is to be watched
-	release bool             // it is being given up
+	tracked *trackedLock
+	looked  time.Time // when its position was last read from the server
+	release bool      // it is being given up
 }
 
 const (
@@ -206,7 +200,8 @@ func (b *Backend) enter(ctx context.Context) error {
 }
 
 // Acquire implements [driver.Backend].
-func (b *Backend) Acquire(ctx context.Context, req driver.Request) (driver.Lease, error) {
+func (b *Backend) Acquire(ctx context.Context, req driver.Request) (_ driver.Lease, err error) {
+	defer func() { err = b.diagnose(err) }()
 	if err := b.enter(ctx); err != nil {
 		return driver.Lease{}, err
 	}
@@ -230,7 +225,7 @@ func (b *Backend) Acquire(ctx context.Context, req driver.Request) (driver.Lease
 			return lease, err
 		}
 	}
-	err := fmt.Errorf("%w: etcdlock: key %q did not hold still", driver.ErrNotApplied, req.Key)
+	err = fmt.Errorf("%w: etcdlock: too many concurrent changes to key %q", driver.ErrNotApplied, req.Key)
 	a.leave(err)
 	return driver.Lease{}, err
 }
@@ -281,7 +276,7 @@ func (e *entry) fences() []*session {
 // entry. The mutex is held.
 func (b *Backend) forget(e *entry) {
 	b.attach(e, nil)
-	b.unwait(e)
+	e.untrack()
 	e.rev, e.granted = 0, false
 	if b.entries[e.id] != e {
 		return
@@ -360,7 +355,7 @@ func (a *acquisition) look() (driver.Lease, bool, error) {
 func (a *acquisition) lookAgain(rev int64) (driver.Lease, bool, error) {
 	b, req := a.b, a.req
 	b.mu.Lock()
-	place, known := b.placeOf(a.e)
+	place, known := a.e.cachedPlace()
 	holds := a.e.granted && a.e.rev == rev && !a.e.lasts(req.TTL)
 	b.mu.Unlock()
 	if holds {
@@ -380,14 +375,17 @@ func (a *acquisition) list(rev int64) (driver.Lease, bool, error) {
 	if err != nil {
 		return driver.Lease{}, false, a.readFailed(a.ctx.Err())
 	}
-	answer, err := b.client.Do(a.ctx, b.placeOp(req.Key, req.Limit, rev))
+	base := limitBase(b.opts.Prefix, req.Key, req.Limit)
+	resp, err := b.client.Get(a.ctx, base, clientv3.WithRange(after(base)), byCreation, clientv3.WithMaxCreateRev(rev))
 	leave()
 	if err != nil {
 		return driver.Lease{}, false, a.readFailed(err)
 	}
-	resp := answer.Get()
-	list := ticketsAmong(b.opts.Prefix, resp.Kvs)
-	if n := len(list); n > 0 && list[n-1].rev == rev {
+	list, err := parseTickets(b.opts.Prefix, resp.Kvs)
+	if err != nil {
+		return driver.Lease{}, false, a.reject(err)
+	}
+	if n := len(list); n > 0 && list[n-1].rev == rev && list[n-1].owner == req.Owner {
 		return a.decide(list, resp.Header.Revision)
 	}
 	// It was deleted, or its lease has ended.
@@ -397,25 +395,6 @@ func (a *acquisition) list(rev int64) (driver.Lease, bool, error) {
 		b.forget(a.e)
 	}
 	return driver.Lease{}, true, nil
-}
-
-// placeOf returns a waiter's place if it cannot have become the holder since it
-// was last seen. The mutex is held.
-func (b *Backend) placeOf(e *entry) (driver.HeldError, bool) {
-	w, now, place := e.watch, time.Now(), e.place
-	if w == nil || w.since == 0 || w.waiters[e] < w.since || now.Sub(w.l.heard) > 2*quiet ||
-		now.Sub(e.looked) > trust || !e.lasts(0) {
-		return driver.HeldError{}, false
-	}
-	switch {
-	case w.end == "" && w.waiters[e] < w.seen:
-		return driver.HeldError{}, false
-	case w.end != "" && w.known.rev == 0:
-		return driver.HeldError{}, false
-	case w.end != "":
-		place.Holder, place.Token, place.Position = w.known.owner, w.known.rev, e.need
-	}
-	return place, place.Position > front
 }
 
 // readFailed is the error for a question that had no effect, but on a ticket
@@ -460,8 +439,6 @@ func (a *acquisition) create() (driver.Lease, bool, error) {
 	if short != long {
 		fences = append(fences, fence{short.name, short.fence})
 	}
-	known, counts := b.known(e)
-	counts = counts && req.Enqueue
 	b.mu.Unlock()
 	// Nothing of this range may be there for the lock to be had at once.
 	blocker := mine
@@ -490,13 +467,6 @@ func (a *acquisition) create() (driver.Lease, bool, error) {
 		then = []clientv3.Op{list, clientv3.OpTxn(
 			[]clientv3.Cmp{empty(blocker, after(blocker))}, []clientv3.Op{put}, []clientv3.Op{wait})}
 	}
-	if counts {
-		// What has to be known of the others is how many they are, and whether one who
-		// held a permit a moment ago still does.
-		permits := b.permits(e)
-		then[0] = clientv3.OpGet(permits.start, clientv3.WithRange(permits.end), clientv3.WithCountOnly())
-		then = append(then, clientv3.OpGet(known.name, clientv3.WithKeysOnly()))
-	}
 	resp, rev, err := b.acquiring.do(a.ctx, req.Key, false, condition{
 		conds: conds, fences: fences, then: then,
 		otherwise: func() []clientv3.Op {
@@ -520,7 +490,7 @@ func (a *acquisition) create() (driver.Lease, bool, error) {
 	var tickets []ticket
 	s := long
 	if !only {
-		tickets = ticketsAmong(prefix, resp.Responses[0].GetResponseRange().Kvs)
+		tickets, err = parseTickets(prefix, resp.Responses[0].GetResponseRange().Kvs)
 		if nested := resp.Responses[1].GetResponseTxn(); nested != nil && !nested.Succeeded {
 			s = short
 		}
@@ -529,8 +499,8 @@ func (a *acquisition) create() (driver.Lease, bool, error) {
 	if !a.exists(rev, s) {
 		return driver.Lease{}, true, nil
 	}
-	if counts {
-		return a.count(resp, known, rev)
+	if err != nil {
+		return driver.Lease{}, false, a.reject(err)
 	}
 	return a.decide(append(tickets, own), rev)
 }
@@ -545,49 +515,11 @@ func (a *acquisition) exists(rev int64, s *session) bool {
 		b.doom(a.name, rev)
 		return false
 	}
-	b.unwait(e) // what it waited for with a former ticket
+	e.untrack() // what it waited for with a former ticket
 	e.name = a.name
 	e.exists(rev, rev)
 	b.attach(e, s)
 	return true
-}
-
-// known says whether a watch stands that tells an entry when it has one of several
-// permits. It also returns somebody who held one when the watch last told of one. The
-// mutex is held.
-func (b *Backend) known(e *entry) (holder ticket, watched bool) {
-	holder.name = e.name // for want of a better one
-	l := b.listeners[e.manager]
-	if l == nil || e.limit == 1 {
-		return holder, false
-	}
-	what := b.permits(e)
-	w := l.ranges[what.place()]
-	if w == nil || w.since == 0 {
-		return holder, false
-	}
-	if w.known.rev != 0 {
-		holder = w.known
-	}
-	return holder, true
-}
-
-// count says whether the ticket that was made at a revision has a permit, by the
-// number of those that were there before. Who holds the permits is not known if the
-// one who did a moment ago has gone; to list them all would take longer than most
-// wait.
-func (a *acquisition) count(resp *pb.TxnResponse, known ticket, rev int64) (driver.Lease, bool, error) {
-	need := int(resp.Responses[0].GetResponseRange().Count) - a.req.Limit + 1
-	if need <= 0 {
-		return a.confirm(rev)
-	}
-	kvs := resp.Responses[2].GetResponseRange().Kvs
-	if len(kvs) == 0 || kvs[0].CreateRevision != known.rev {
-		known = ticket{}
-	}
-	return a.wait(known, need, ticket{name: a.name, rev: rev}, func() {
-		a.b.awaitPermit(a.e, known, need, rev)
-	})
 }
 
 var byCreation = clientv3.WithSort(clientv3.SortByCreateRevision, clientv3.SortAscend)
@@ -610,7 +542,7 @@ func (a *acquisition) createFailed(err error, sessions ...*session) (driver.Leas
 		// after it was carried out. As it is over, a look tells, and it takes no fence
 		// to undo it.
 		if resp, lookErr := b.client.Get(a.ctx, a.name); lookErr != nil {
-			err = fmt.Errorf("etcdlock: the ticket may be there all the same: %v", err)
+			err = fmt.Errorf("etcdlock: the ticket may have been created: %v", err)
 		} else {
 			b.mu.Lock()
 			b.doomOwn(a.req.Owner, resp.Kvs)
@@ -643,7 +575,7 @@ func (a *acquisition) notCreated(resp *pb.TxnResponse, rev int64, long, short *s
 	}
 	list, err := parseTickets(b.opts.Prefix, resp.Responses[0].GetResponseRange().Kvs)
 	if err != nil {
-		return driver.Lease{}, false, err
+		return driver.Lease{}, false, a.reject(err)
 	}
 	for i, t := range list {
 		switch {
@@ -717,7 +649,7 @@ func (b *Backend) find(e *entry, t *ticket) bool {
 		return false
 	}
 	if e.rev != t.rev {
-		b.unwait(e)
+		e.untrack()
 		b.attach(e, b.byLease[t.lease])
 		e.exists(t.rev, t.mod)
 	}
@@ -728,35 +660,40 @@ func (b *Backend) find(e *entry, t *ticket) bool {
 	return true
 }
 
-// decide says whether the last ticket of a list, which is the owner's, holds the
-// lock. The list is what there was at a revision.
-func (a *acquisition) decide(list []ticket, rev int64) (driver.Lease, bool, error) {
-	b, e := a.b, a.e
-	last := len(list) - 1
-	own := list[last]
-	if n := holders(list); n <= last {
-		return a.wait(list[0], last-n+1, own, func() { b.await(e, list, n, rev) })
+// reject fails an acquisition that has met an unknown record, and withdraws the
+// ticket that it may have created.
+func (a *acquisition) reject(cause error) error {
+	a.b.mu.Lock()
+	pending := !a.e.granted && (a.e.rev != 0 || len(a.e.fences()) > 0)
+	a.b.mu.Unlock()
+	if pending {
+		if err := a.b.withdraw(a.ctx, driver.Lease{Key: a.req.Key, Owner: a.req.Owner}); err != nil {
+			return unconfirmed(a.ctx, err)
+		}
 	}
-	return a.confirm(own.rev)
+	return cause
 }
 
-// wait refuses a ticket that has to wait at a place for what somebody holds.
-func (a *acquisition) wait(holder ticket, place int, own ticket, await func()) (driver.Lease, bool, error) {
-	b, e := a.b, a.e
+// decide grants or refuses the owner's ticket, which is the last of a list read at
+// revision rev.
+func (a *acquisition) decide(list []ticket, rev int64) (driver.Lease, bool, error) {
+	b, e, place := a.b, a.e, lastPlace(list)
+	if place.Position == 0 {
+		return a.confirm(place.Ticket)
+	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if e.rev != own.rev || e.granted {
-		return driver.Lease{}, true, nil // it is gone since, or holds the lock
+	if e.rev != place.Ticket || e.granted {
+		return driver.Lease{}, true, nil // deleted or granted since the read
 	}
-	held := driver.HeldError{Holder: holder.owner, Token: holder.rev, Position: place, Ticket: own.rev}
-	e.place, e.looked = held, time.Now()
-	await()
+	e.looked = time.Now()
+	b.trackWaiter(e, list, rev)
 	if !e.lasts(0) {
 		// Its lease will end, and it must not lose its place.
-		from := e.session
-		b.task(func() { b.rescue(e, own.rev, from) })
+		from, created := e.session, e.rev
+		b.task(func() { b.rescue(e, created, from) })
 	}
-	return driver.Lease{}, false, &held
+	return driver.Lease{}, false, &place
 }
 
 // lasts says whether a ticket belongs to a lease that does for a lock with this TTL,
@@ -802,8 +739,7 @@ func (a *acquisition) confirm(rev int64) (driver.Lease, bool, error) {
 		return driver.Lease{}, true, nil
 	}
 	e.granted = true
-	b.unwait(e)
-	b.hold(e)
+	b.trackLater(e)
 	ttl, age := e.term(a.start)
 	return driver.Lease{Key: req.Key, Owner: req.Owner, Token: rev, TTL: ttl, Mode: req.Mode, Age: age}, false, nil
 }
@@ -813,9 +749,9 @@ func (a *acquisition) confirm(rev int64) (driver.Lease, bool, error) {
 func unconfirmed(ctx context.Context, err error) error {
 	switch {
 	case ctx.Err() != nil:
-		return fmt.Errorf("etcdlock: no reply yet: %w", ctx.Err())
+		return fmt.Errorf("etcdlock: no response: %w", ctx.Err())
 	case certain(err):
-		return fmt.Errorf("etcdlock: the ticket is there, but not confirmed: %v", err)
+		return fmt.Errorf("etcdlock: the ticket exists, but the grant is not confirmed: %v", err)
 	}
 	return err
 }
@@ -1058,11 +994,11 @@ func (b *Backend) lose(e *entry, reason driver.LostReason) {
 		// Whether it was granted is not always known: a waiter can be told by
 		// what it sees.
 		at := driver.Lease{Key: e.key, Owner: e.owner}
-		l.tell(driver.Event{
+		l.notify(driver.Event{
 			Kind: driver.EventLost, Lease: at,
 			Err: &driver.LostError{Key: e.key, Token: rev, Reason: reason},
 		})
-		l.tell(driver.Event{Kind: driver.EventWake, Lease: at})
+		l.notify(driver.Event{Kind: driver.EventWake, Lease: at})
 	}
 }
 
@@ -1078,6 +1014,9 @@ func (b *Backend) commit(ctx context.Context, t condition) (*pb.TxnResponse, int
 	if t.otherwise != nil {
 		otherwise = t.otherwise()
 	}
+	b.mu.Lock()
+	before := b.revision
+	b.mu.Unlock()
 	err := guarded(func() (err error) {
 		resp, err = b.client.Txn(ctx).If(t.allConds()...).Then(t.then...).Else(otherwise...).Commit()
 		return err
@@ -1085,11 +1024,13 @@ func (b *Backend) commit(ctx context.Context, t condition) (*pb.TxnResponse, int
 	if err != nil {
 		return nil, 0, err
 	}
+	b.observeRevision(before, resp.Header.Revision)
 	return (*pb.TxnResponse)(resp), resp.Header.Revision, nil
 }
 
 // Release implements [driver.Backend].
-func (b *Backend) Release(ctx context.Context, lease driver.Lease) error {
+func (b *Backend) Release(ctx context.Context, lease driver.Lease) (err error) {
+	defer func() { err = b.diagnose(err) }()
 	if err := b.enter(ctx); err != nil {
 		return err
 	}
@@ -1102,8 +1043,8 @@ func (b *Backend) Release(ctx context.Context, lease driver.Lease) error {
 	if e != nil && e.rev == lease.Token {
 		name = e.name
 		e.release = true
-		b.unwait(e)
-		awaited = b.leaving(e)
+		e.untrack()
+		awaited = b.hasWaiters(e.key)
 		if len(e.fences()) > 0 {
 			b.mu.Unlock()
 			return b.releaseFenced(ctx, e, name, lease)
@@ -1141,29 +1082,6 @@ func (b *Backend) Release(ctx context.Context, lease driver.Lease) error {
 	return nil
 }
 
-// leaving notes that a lock is being released. It says whether somebody here
-// waits for that. One who waits for a lock of its own is the next, and need not
-// look when it is gone. The mutex is held.
-func (b *Backend) leaving(e *entry) (awaited bool) {
-	if !e.granted {
-		return false
-	}
-	what := watch{start: e.name}
-	if e.limit > 1 {
-		what = b.permits(e)
-	}
-	place := what.place()
-	for _, l := range b.listeners {
-		if w := l.ranges[place]; w != nil {
-			awaited = awaited || len(w.waiters) > 0
-			if e.limit == 1 && e.mode == driver.Exclusive {
-				w.last = e.rev
-			}
-		}
-	}
-	return awaited
-}
-
 // releaseFenced is Release for a ticket that a request on its way may make
 // again.
 func (b *Backend) releaseFenced(ctx context.Context, e *entry, name string, lease driver.Lease) error {
@@ -1198,7 +1116,7 @@ func (b *Backend) read(ctx context.Context, key string) ([]ticket, error) {
 	if err != nil {
 		return nil, classify(ctx, err, base)
 	}
-	return parseTickets(b.opts.Prefix, resp.Kvs)
+	return ticketsAmong(b.opts.Prefix, resp.Kvs), nil
 }
 
 // withdraw removes whatever the owner has on the key. A request of his that was
@@ -1209,7 +1127,7 @@ func (b *Backend) withdraw(ctx context.Context, lease driver.Lease) error {
 	e, name := b.entries[id{lease.Key, lease.Owner}], ""
 	if e != nil {
 		e.release = true
-		b.unwait(e)
+		e.untrack()
 		name = e.name
 	}
 	b.mu.Unlock()
@@ -1256,7 +1174,7 @@ func (b *Backend) fenced(ctx context.Context, e *entry, name string, conds []cli
 		b.mu.Unlock()
 		return resp, nil
 	}
-	return nil, fmt.Errorf("%w: etcdlock: leases end all the time", driver.ErrNotApplied)
+	return nil, fmt.Errorf("%w: etcdlock: leases keep expiring during the release", driver.ErrNotApplied)
 }
 
 // created is true if what is under a name was created at a revision, or there is nothing
@@ -1300,7 +1218,7 @@ func (b *Backend) withdrawUnknown(ctx context.Context, lease driver.Lease) error
 			return classify(ctx, err, lockBase(b.opts.Prefix, lease.Key))
 		}
 	}
-	return fmt.Errorf("%w: etcdlock: tickets of owner %q come all the time", driver.ErrNotApplied, lease.Owner)
+	return fmt.Errorf("%w: etcdlock: tickets of owner %q keep reappearing", driver.ErrNotApplied, lease.Owner)
 }
 
 // Close implements [driver.Backend]. Leases that hold no lock are revoked; the

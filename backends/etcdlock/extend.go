@@ -19,7 +19,7 @@ const (
 )
 
 // errOvertaken says that a renewal has to be repeated.
-var errOvertaken = fmt.Errorf("%w: etcdlock: another call has come in between", driver.ErrNotApplied)
+var errOvertaken = fmt.Errorf("%w: etcdlock: a concurrent call changed the lock", driver.ErrNotApplied)
 
 // Extend implements [driver.Backend]. The leases are renewed by a stream of
 // their own; what has to be asked is whether the keys are still there.
@@ -31,6 +31,9 @@ func (b *Backend) Extend(ctx context.Context, batch []driver.Renewal) {
 	for start := time.Now(); len(batch) > 0; {
 		n := min(len(batch), maxReads)
 		b.extend(ctx, batch[:n], start)
+		for i := range n {
+			batch[i].Err = b.diagnose(batch[i].Err)
+		}
 		batch = batch[n:]
 	}
 }

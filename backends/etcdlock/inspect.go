@@ -2,7 +2,6 @@ package etcdlock
 
 import (
 	"context"
-	"fmt"
 	"strings"
 	"time"
 
@@ -16,14 +15,13 @@ const (
 	defaultListLimit = 1000
 	// pageSize is how many keys are read at once.
 	pageSize = 1000
-	// maxLeases is how many leases are asked for the time that they have left.
-	maxLeases = 16
 )
 
 // Inspect implements [driver.Inspector]. Held and Waiting compare the clock of
 // the machine that asked for the lock with that of this one, as etcd keeps no
 // times; nothing is decided by them. Remaining is in full seconds.
-func (b *Backend) Inspect(ctx context.Context, key string) (driver.KeyInfo, error) {
+func (b *Backend) Inspect(ctx context.Context, key string) (_ driver.KeyInfo, err error) {
+	defer func() { err = b.diagnose(err) }()
 	if err := b.enter(ctx); err != nil {
 		return driver.KeyInfo{}, err
 	}
@@ -32,34 +30,18 @@ func (b *Backend) Inspect(ctx context.Context, key string) (driver.KeyInfo, erro
 	if err != nil {
 		return driver.KeyInfo{}, classify(ctx, err, base)
 	}
-	info, leases := b.describe(key, ticketsAmong(b.opts.Prefix, resp.Kvs))
-	left := make(map[clientv3.LeaseID]time.Duration)
-	for i, id := range leases {
-		if _, ok := left[id]; !ok && len(left) < maxLeases {
-			// Without an answer it is not known, which is no reason to fail.
-			left[id] = b.remaining(ctx, id)
-		}
-		info.Holders[i].Remaining = left[id]
+	list, err := parseTickets(b.opts.Prefix, resp.Kvs)
+	if err != nil {
+		return driver.KeyInfo{}, err
 	}
-	if err := ctx.Err(); err != nil {
-		return driver.KeyInfo{}, fmt.Errorf("etcdlock: no reply yet: %w", err)
-	}
-	return info, nil
+	info, leases := describe(key, list), holdersByLease{}
+	leases.add(info, list)
+	return info, b.fillRemaining(ctx, leases)
 }
 
-func (b *Backend) remaining(ctx context.Context, id clientv3.LeaseID) time.Duration {
-	resp, err := b.client.TimeToLive(ctx, id)
-	if err != nil || resp.TTL < 0 {
-		return 0
-	}
-	return time.Duration(resp.TTL) * time.Second
-}
-
-// describe describes a lock by its tickets, and returns the leases of its
-// holders.
-func (b *Backend) describe(key string, list []ticket) (driver.KeyInfo, []clientv3.LeaseID) {
+// describe describes a lock by its tickets, without Remaining.
+func describe(key string, list []ticket) driver.KeyInfo {
 	info := driver.KeyInfo{Key: key}
-	var leases []clientv3.LeaseID
 	now := time.Now()
 	n := holders(list)
 	for i, t := range list {
@@ -70,16 +52,16 @@ func (b *Backend) describe(key string, list []ticket) (driver.KeyInfo, []clientv
 		}
 		if i < n {
 			info.Holders = append(info.Holders, driver.HolderInfo{Owner: t.owner, Token: t.rev, Mode: t.mode, TTL: t.ttl, Held: age})
-			leases = append(leases, t.lease)
 		} else {
 			info.Waiters = append(info.Waiters, driver.WaiterInfo{Owner: t.owner, Mode: t.mode, Waiting: age})
 		}
 	}
-	return info, leases
+	return info
 }
 
-// List implements [driver.Inspector]. Remaining is not told.
-func (b *Backend) List(ctx context.Context, prefix, afterKey string, limit int) ([]driver.KeyInfo, error) {
+// List implements [driver.Inspector].
+func (b *Backend) List(ctx context.Context, prefix, afterKey string, limit int) (_ []driver.KeyInfo, err error) {
+	defer func() { err = b.diagnose(err) }()
 	if err := b.enter(ctx); err != nil {
 		return nil, err
 	}
@@ -95,14 +77,15 @@ func (b *Backend) List(ctx context.Context, prefix, afterKey string, limit int) 
 	}
 	var found []driver.KeyInfo
 	var group []*mvccpb.KeyValue
-	key := ""
+	key, leases := "", holdersByLease{}
 	flush := func() {
 		if key == "" {
 			return
 		}
 		list := ticketsAmong(b.opts.Prefix, group)
 		sortByCreation(list)
-		info, _ := b.describe(key, list)
+		info := describe(key, list)
+		leases.add(info, list)
 		found = append(found, info)
 		key, group = "", nil
 	}
@@ -119,7 +102,7 @@ func (b *Backend) List(ctx context.Context, prefix, afterKey string, limit int) 
 			if t.key != key {
 				flush()
 				if len(found) == limit {
-					return found, nil
+					return found, b.fillRemaining(ctx, leases)
 				}
 				key = t.key
 			}
@@ -131,12 +114,13 @@ func (b *Backend) List(ctx context.Context, prefix, afterKey string, limit int) 
 		from = string(resp.Kvs[len(resp.Kvs)-1].Key) + "\x00"
 	}
 	flush()
-	return found, nil
+	return found, b.fillRemaining(ctx, leases)
 }
 
 // ForceRelease implements [driver.Forcer]. Many grants take several transactions, and
 // those who enter in between stay.
-func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) ([]driver.HolderInfo, error) {
+func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) (_ []driver.HolderInfo, err error) {
+	defer func() { err = b.diagnose(err) }()
 	if err := b.enter(ctx); err != nil {
 		return nil, err
 	}
@@ -146,7 +130,9 @@ func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) ([]
 		return nil, classify(ctx, err, base)
 	}
 	list := ticketsAmong(b.opts.Prefix, resp.Kvs)
-	info, _ := b.describe(key, list)
+	info, leases := describe(key, list), holdersByLease{}
+	leases.add(info, list)
+	_ = b.fillRemaining(ctx, leases) // only for the report; it must not prevent the release
 	var held []driver.HolderInfo
 	var ops, rights []clientv3.Op
 	for i, h := range info.Holders {

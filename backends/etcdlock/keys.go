@@ -126,14 +126,15 @@ func parseTicket(prefix string, kv *mvccpb.KeyValue) (ticket, bool) {
 	return t, true
 }
 
-// parseTickets reads all keys of one lock, which is in use for something else
-// if one of them is no ticket.
+// parseTickets parses the keys of one lock. A key or value in an unknown format is
+// an error: it may be a grant of a newer release.
 func parseTickets(prefix string, kvs []*mvccpb.KeyValue) ([]ticket, error) {
 	list := make([]ticket, 0, len(kvs)+1)
 	for _, kv := range kvs {
 		t, ok := parseTicket(prefix, kv)
-		if !ok {
-			return nil, problem(ProblemForeign, nil, "key %q is none of a lock", kv.Key)
+		if !ok || t.made.IsZero() {
+			return nil, problem(ProblemForeign, nil,
+				"%q is not a lock record of format %s; upgrade dlm, or use another prefix if dlm did not write it", kv.Key, formatVersion)
 		}
 		list = append(list, t)
 	}

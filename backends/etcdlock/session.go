@@ -125,7 +125,7 @@ func (b *Backend) make(class int64, m *making) {
 		for _, l := range b.listeners {
 			l.watchSession(s)
 		}
-		b.keeperNudge()
+		signal(b.wake)
 	}
 	b.mu.Unlock()
 	m.s, m.err = s, err
@@ -173,7 +173,7 @@ func sure(err error) error {
 	if certain(err) {
 		return err
 	}
-	return fmt.Errorf("%w: making a lease: %w", driver.ErrNotApplied, err)
+	return fmt.Errorf("%w: creating a lease: %w", driver.ErrNotApplied, err)
 }
 
 // revoke ends a lease that is not needed any more, if the server can be reached.
@@ -187,14 +187,7 @@ func (b *Backend) revoke(id clientv3.LeaseID) {
 func (b *Backend) renew(s *session) {
 	if !s.wanted && time.Since(s.asked) > s.ttl/20 {
 		s.wanted = true
-		b.keeperNudge()
-	}
-}
-
-func (b *Backend) keeperNudge() {
-	select {
-	case b.wake <- struct{}{}:
-	default:
+		signal(b.wake)
 	}
 }
 
@@ -257,6 +250,7 @@ func (s *session) due() time.Time {
 // keepAlive renews all leases until the backend is closed. It is one goroutine,
 // with one stream.
 func (b *Backend) keepAlive() {
+	var renew func() bool
 	for failures := 0; b.ctx.Err() == nil; {
 		// There is nothing to renew without a lease.
 		b.mu.Lock()
@@ -269,7 +263,10 @@ func (b *Backend) keepAlive() {
 			}
 			continue
 		}
-		if b.keepAliveStream() {
+		if renew == nil {
+			renew = b.chooseRenewer()
+		}
+		if renew != nil && renew() {
 			failures = 0
 		}
 		failures++
@@ -318,7 +315,7 @@ func (b *Backend) openStream(s *session) (stream, error) {
 			r, err = c.Recv()
 		}
 		if err == nil && r.ID != int64(s.id) {
-			err = errors.New("etcdlock: the answer is to another renewal")
+			err = errors.New("etcdlock: keep-alive response for another lease")
 		}
 		if err != nil || !giveUp() {
 			return stream{}, errors.Join(err, ctx.Err())
@@ -377,20 +374,7 @@ func (b *Backend) keepAliveStream() (answered bool) {
 	for {
 		now := time.Now()
 		b.mu.Lock()
-		next := now.Add(time.Hour)
-		var todo []*session
-		for _, s := range b.byLease {
-			if b.abandon(s, now) {
-				continue
-			}
-			if due := s.due(); first || !due.After(now) {
-				s.asked, s.wanted = now, false
-				todo = append(todo, s)
-			}
-			if due := s.due(); due.Before(next) {
-				next = due
-			}
-		}
+		todo, next := b.dueSessions(now, first)
 		b.mu.Unlock()
 		first = false
 		for _, s := range todo {
@@ -429,11 +413,33 @@ func (b *Backend) keepAliveStream() (answered bool) {
 	}
 }
 
+// dueSessions returns the leases to renew now, and when the next is due. The mutex
+// is held.
+func (b *Backend) dueSessions(now time.Time, all bool) ([]*session, time.Time) {
+	next := now.Add(time.Hour)
+	var todo []*session
+	for _, s := range b.byLease {
+		if b.abandon(s, now) {
+			continue
+		}
+		if due := s.due(); all || !due.After(now) {
+			s.asked, s.wanted = now, false
+			todo = append(todo, s)
+		}
+		if due := s.due(); due.Before(next) {
+			next = due
+		}
+	}
+	return todo, next
+}
+
 // renewed takes the answer to a renewal. A TTL of zero says that the lease is
 // gone; the others are not concerned.
 func (b *Backend) renewed(r renewal, ttl int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	// Through a proxy, ttl can be the time left instead of the full TTL.
+	r.at = r.at.Add(-max(r.s.ttl-time.Duration(ttl)*time.Second, 0))
 	switch {
 	case r.s.ended:
 	case ttl <= 0:

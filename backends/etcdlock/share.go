@@ -273,7 +273,7 @@ func (s *sharer) nested(ctx context.Context, batch []*call) ([]*pb.TxnResponse, 
 	return answers, rev, nil
 }
 
-var errAnswer = errors.New("etcdlock: the answer is not to what was asked")
+var errAnswer = errors.New("etcdlock: the response does not match the request")
 
 // ofOne says whether a server has refused a request, before it did anything, for
 // a reason that may lie in a part of it.

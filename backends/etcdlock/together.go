@@ -34,7 +34,8 @@ type part struct {
 
 // AcquireAll implements [driver.MultiAcquirer], in one transaction, for as many locks as
 // fit in one.
-func (b *Backend) AcquireAll(ctx context.Context, reqs []driver.Request) ([]driver.Lease, error) {
+func (b *Backend) AcquireAll(ctx context.Context, reqs []driver.Request) (_ []driver.Lease, err error) {
+	defer func() { err = b.diagnose(err) }()
 	if err := b.enter(ctx); err != nil {
 		return nil, err
 	}
@@ -53,7 +54,7 @@ func (b *Backend) AcquireAll(ctx context.Context, reqs []driver.Request) ([]driv
 			return leases, err
 		}
 	}
-	err := fmt.Errorf("%w: etcdlock: %d keys did not hold still", driver.ErrNotApplied, len(reqs))
+	err = fmt.Errorf("%w: etcdlock: too many concurrent changes to the %d keys", driver.ErrNotApplied, len(reqs))
 	t.leave(err)
 	return nil, err
 }

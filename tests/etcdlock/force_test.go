@@ -20,7 +20,7 @@ func TestForceReleaseOfMany(t *testing.T) {
 	for name, start := range map[string]func(testing.TB) []*servers.Etcd{"new": single, "old": old, "fewer operations allowed": few} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, start(t))
+			r := newFixture(t, start(t))
 			b := r.backend(nil)
 			const permits, waiting = 150, 3
 			request := func(i int) driver.Request {
@@ -29,16 +29,16 @@ func TestForceReleaseOfMany(t *testing.T) {
 			leases := make([]driver.Lease, permits)
 			for i := range leases {
 				var err error
-				if leases[i], err = b.Acquire(r.within(), request(i)); err != nil {
+				if leases[i], err = b.Acquire(r.Ctx(), request(i)); err != nil {
 					t.Fatal(err)
 				}
 			}
 			for i := range waiting {
-				if lease, err := b.Acquire(r.within(), request(permits+i)); !errors.Is(err, driver.ErrHeld) {
+				if lease, err := b.Acquire(r.Ctx(), request(permits+i)); !errors.Is(err, driver.ErrHeld) {
 					t.Fatalf("%+v, %v, want ErrHeld", lease, err)
 				}
 			}
-			removed, err := b.ForceRelease(r.within(), "k", 0)
+			removed, err := b.ForceRelease(r.Ctx(), "k", 0)
 			if err != nil || len(removed) != permits {
 				t.Fatalf("%d grants removed, %v, want %d", len(removed), err, permits)
 			}
@@ -47,7 +47,7 @@ func TestForceReleaseOfMany(t *testing.T) {
 					t.Errorf("%+v removed, want %+v", h, leases[i])
 				}
 			}
-			info, err := b.Inspect(r.within(), "k")
+			info, err := b.Inspect(r.Ctx(), "k")
 			if err != nil || len(info.Holders) != waiting || len(info.Waiters) != 0 {
 				t.Errorf("%+v, %v, want those who waited as holders", info, err)
 			}
@@ -58,27 +58,11 @@ func TestForceReleaseOfMany(t *testing.T) {
 // Who may only read cannot take a lock from its holder, though many servers look for
 // rights in a part of a request only.
 func TestForceReleaseWithoutRights(t *testing.T) {
-	versions(t, func(t *testing.T, start func(testing.TB) []*servers.Etcd) {
-		r := newRig(t, start(t))
-		must := func(_ any, err error) {
-			t.Helper()
-			if err != nil {
-				t.Fatal(err)
-			}
-		}
-		b := r.backend(nil, func(cfg *clientv3.Config) { cfg.Username, cfg.Password = "root", "secret" })
-		ctx, admin := r.within(), r.admin
-		must(admin.RoleAdd(ctx, "root"))
-		must(admin.RoleAdd(ctx, "reader"))
-		must(admin.RoleGrantPermission(ctx, "reader", r.prefix, clientv3.GetPrefixRangeEnd(r.prefix), clientv3.PermissionType(clientv3.PermRead)))
-		for _, user := range []string{"root", "reader"} {
-			must(admin.UserAdd(ctx, user, "secret"))
-			must(admin.UserGrantRole(ctx, user, user))
-		}
-		must(admin.AuthEnable(ctx))
-		lease, err := b.Acquire(ctx, exclusive("k", 20*time.Second))
-		must(lease, err)
-		reader := r.backend(nil, func(cfg *clientv3.Config) { cfg.Username, cfg.Password = "reader", "secret" })
+	ownVersions(t, func(t *testing.T, start func(testing.TB) []*servers.Etcd) {
+		r := newFixture(t, start(t))
+		r.enableAuth(clientv3.PermissionType(clientv3.PermRead), r.prefix)
+		ctx, b, reader := r.Ctx(), r.backend(nil, login("root")), r.backend(nil, login("app"))
+		lease := r.Granted(b, exclusive("k", 20*time.Second))
 		removed, err := reader.ForceRelease(ctx, "k", 0)
 		if wantProblem(t, err, driver.ErrInvalid, etcdlock.ProblemPermission); len(removed) > 0 {
 			t.Errorf("%+v removed", removed)

@@ -78,24 +78,9 @@ func wantProblem(t *testing.T, err error, sentinel error, p etcdlock.Problem) {
 
 func TestRights(t *testing.T) {
 	t.Parallel()
-	members := single(t)
-	admin := connect(t, members, nil)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
-	defer cancel()
-	must := func(_ any, err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	must(admin.RoleAdd(ctx, "root"))
-	must(admin.RoleAdd(ctx, "locks"))
-	must(admin.RoleGrantPermission(ctx, "locks", "mine/", clientv3.GetPrefixRangeEnd("mine/"), clientv3.PermissionType(clientv3.PermReadWrite)))
-	must(admin.UserAdd(ctx, "root", "secret"))
-	must(admin.UserGrantRole(ctx, "root", "root"))
-	must(admin.UserAdd(ctx, "app", "secret"))
-	must(admin.UserGrantRole(ctx, "app", "locks"))
-	must(admin.AuthEnable(ctx))
+	r := newFixture(t, ownSingle(t))
+	members := r.members
+	r.enableAuth(clientv3.PermissionType(clientv3.PermReadWrite), "mine/")
 
 	cfg := clientConfig(members)
 	cfg.Username, cfg.Password = "app", "secret"
@@ -114,27 +99,8 @@ func TestRights(t *testing.T) {
 	}
 
 	// A watch needs the rights too.
-	cfg.Password = "secret"
-	client, err := clientv3.New(cfg)
-	must(client, err)
-	t.Cleanup(func() { client.Close() })
-	m, err := etcdlock.NewLockManager(client, nil, &etcdlock.Options{Prefix: "mine/"})
-	must(m, err)
-	t.Cleanup(func() { _ = m.Close(context.Background()) })
-	first, err := m.AcquireLock(ctx, "k", 10*time.Second)
-	must(first, err)
-	got := make(chan error, 1)
-	go func() {
-		l, err := m.AcquireLock(ctx, "k", 10*time.Second)
-		if err == nil {
-			err = l.Release(ctx)
-		}
-		got <- err
-	}()
-	time.AfterFunc(300*time.Millisecond, func() { _ = first.Release(ctx) })
-	if err := <-got; err != nil {
-		t.Error(err)
-	}
+	r.prefix = "mine/"
+	r.handOver(r.backend(nil, login("app")))
 }
 
 func TestNotEtcd(t *testing.T) {
@@ -170,36 +136,36 @@ func TestNotEtcd(t *testing.T) {
 // What is not of a lock is never overwritten or deleted (OWN9).
 func TestForeignKeys(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, single(t))
+	r := newFixture(t, single(t))
 	for name, key := range map[string]string{
 		"a key where the tickets are":     r.prefix + "k\x00junk",
 		"a ticket with an unknown format": r.prefix + "k\x001/y/o",
 	} {
 		t.Run(name, func(t *testing.T) {
-			if _, err := r.admin.Put(r.within(), key, "precious"); err != nil {
+			if _, err := r.admin.Put(r.Ctx(), key, "precious"); err != nil {
 				t.Fatal(err)
 			}
 			m := r.manager(nil, nil)
-			_, err := m.TryLock(r.within(), "k", time.Second)
+			_, err := m.TryLock(r.Ctx(), "k", time.Second)
 			wantProblem(t, err, driver.ErrInvalid, etcdlock.ProblemForeign)
-			if _, err := m.ForceRelease(r.within(), "k", 0); err != nil {
+			if _, err := m.ForceRelease(r.Ctx(), "k", 0); err != nil {
 				t.Error(err)
 			}
-			if list, err := m.ListLocks(r.within(), "", "", 0); err != nil || len(list) > 1 {
+			if list, err := m.ListLocks(r.Ctx(), "", "", 0); err != nil || len(list) > 1 {
 				t.Errorf("%v, %v", list, err)
 			}
-			resp, err := r.admin.Get(r.within(), key)
+			resp, err := r.admin.Get(r.Ctx(), key)
 			if err != nil || len(resp.Kvs) != 1 || string(resp.Kvs[0].Value) != "precious" {
 				t.Errorf("the key is now %v, %v", resp, err)
 			}
-			if _, err := r.admin.Delete(r.within(), key); err != nil {
+			if _, err := r.admin.Delete(r.Ctx(), key); err != nil {
 				t.Fatal(err)
 			}
-			l, err := m.TryLock(r.within(), "k", time.Second)
+			l, err := m.TryLock(r.Ctx(), "k", time.Second)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := l.Release(r.within()); err != nil {
+			if err := l.Release(r.Ctx()); err != nil {
 				t.Error(err)
 			}
 		})
@@ -210,17 +176,17 @@ func TestForeignKeys(t *testing.T) {
 // is space (REL7).
 func TestNoSpace(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, servers.StartEtcdCluster(t, 1, &servers.EtcdConfig{Args: []string{"--quota-backend-bytes", "1048576"}}))
+	r := newFixture(t, servers.StartEtcdCluster(t, 1, &servers.EtcdConfig{Args: []string{"--quota-backend-bytes", "1048576"}}))
 	m := r.manager(nil, &dlm.LockConfig{MaxRetries: 1, RetryInterval: 10 * time.Millisecond})
-	l := r.lock(m, "held", 30*time.Second)
+	l := r.Acquire(m, "held", 30*time.Second)
 	for range 100 {
-		if _, err := r.admin.Put(r.within(), "fill", strings.Repeat("x", 100_000)); err != nil {
+		if _, err := r.admin.Put(r.Ctx(), "fill", strings.Repeat("x", 100_000)); err != nil {
 			break
 		}
 	}
-	_, err := m.TryLock(r.within(), "k", time.Second)
+	_, err := m.TryLock(r.Ctx(), "k", time.Second)
 	wantProblem(t, err, driver.ErrNotApplied, etcdlock.ProblemNoSpace)
-	findings, err := m.Check(r.within())
+	findings, err := m.Check(r.Ctx())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -231,23 +197,23 @@ func TestNoSpace(t *testing.T) {
 	if !critical {
 		t.Errorf("the alarm is not found: %+v", findings)
 	}
-	r.held(l)
-	r.release(l)
+	r.Held(l)
+	r.Release(l)
 
-	resp, err := r.admin.Delete(r.within(), "fill")
+	resp, err := r.admin.Delete(r.Ctx(), "fill")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := r.admin.Compact(r.within(), resp.Header.Revision, clientv3.WithCompactPhysical()); err != nil {
+	if _, err := r.admin.Compact(r.Ctx(), resp.Header.Revision, clientv3.WithCompactPhysical()); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := r.admin.Defragment(r.within(), r.admin.Endpoints()[0]); err != nil {
+	if _, err := r.admin.Defragment(r.Ctx(), r.admin.Endpoints()[0]); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := r.admin.AlarmDisarm(r.within(), &clientv3.AlarmMember{}); err != nil {
+	if _, err := r.admin.AlarmDisarm(r.Ctx(), &clientv3.AlarmMember{}); err != nil {
 		t.Fatal(err)
 	}
-	r.release(r.lock(m, "k", 5*time.Second))
+	r.Release(r.Acquire(m, "k", 5*time.Second))
 }
 
 func TestCheck(t *testing.T) {
@@ -260,11 +226,12 @@ func TestCheck(t *testing.T) {
 		{"one", single(t), []string{"members"}},
 		{"old", old(t), []string{"members", "version"}},
 		{"three", three(t), nil},
+		{"proxy", proxied(t), []string{"members"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			r := newRig(t, c.members)
+			r := newFixture(t, c.members)
 			m := r.manager(nil, nil)
-			findings, err := m.Check(r.within())
+			findings, err := m.Check(r.Ctx())
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -16,32 +16,32 @@ import (
 )
 
 // extend renews a grant once.
-func (r *rig) extend(b driver.Backend, lease driver.Lease, ttl time.Duration) (driver.Lease, error) {
+func (r *fixture) extend(b driver.Backend, lease driver.Lease, ttl time.Duration) (driver.Lease, error) {
 	lease.TTL = ttl
 	batch := []driver.Renewal{{Lease: lease}}
-	b.Extend(r.within(), batch)
+	b.Extend(r.Ctx(), batch)
 	return batch[0].Lease, batch[0].Err
 }
 
-func (r *rig) delete(name string) {
+func (r *fixture) delete(name string) {
 	r.Helper()
-	if _, err := r.admin.Delete(r.within(), name); err != nil {
+	if _, err := r.admin.Delete(r.Ctx(), name); err != nil {
 		r.Fatal(err)
 	}
 }
 
-func (r *rig) nothingLeft() {
+func (r *fixture) nothingLeft() {
 	r.Helper()
-	r.until("nothing is left", func() bool { return len(r.keys("k")) == 0 })
+	r.Until("nothing is left", func() bool { return len(r.keys("k")) == 0 })
 }
 
 // acquireAgain acquires a lock whose owner's first request was not answered.
-func (r *rig) acquireAgain(b driver.Backend, req driver.Request) driver.Lease {
+func (r *fixture) acquireAgain(b driver.Backend, req driver.Request) driver.Lease {
 	r.Helper()
-	if _, err := b.Acquire(r.within(), req); err == nil || errors.Is(err, driver.ErrNotApplied) {
+	if _, err := b.Acquire(r.Ctx(), req); err == nil || errors.Is(err, driver.ErrNotApplied) {
 		r.Fatalf("%v, want an unknown outcome", err)
 	}
-	lease, err := b.Acquire(r.within(), req)
+	lease, err := b.Acquire(r.Ctx(), req)
 	if err != nil {
 		r.Fatal(err)
 	}
@@ -60,7 +60,7 @@ func TestNewGrantIsLeftAlone(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, single(t))
+			r := newFixture(t, single(t))
 			var created, deleted atomic.Bool
 			sent, again, over := make(chan struct{}), make(chan struct{}), make(chan struct{})
 			b := r.backend(nil, intercept(func(ctx context.Context, call string, send func(context.Context) error) error {
@@ -90,7 +90,7 @@ func TestNewGrantIsLeftAlone(t *testing.T) {
 				t.Fatalf("renewed: %v", err)
 			}
 			<-sent
-			lease, err := b.Acquire(r.within(), req)
+			lease, err := b.Acquire(r.Ctx(), req)
 			close(again)
 			if err != nil {
 				t.Fatal(err)
@@ -101,7 +101,7 @@ func TestNewGrantIsLeftAlone(t *testing.T) {
 					t.Fatal("the new grant is deleted")
 				}
 			}
-			if err := b.Release(r.within(), lease); err != nil {
+			if err := b.Release(r.Ctx(), lease); err != nil {
 				t.Error(err)
 			}
 			r.nothingLeft()
@@ -111,7 +111,7 @@ func TestNewGrantIsLeftAlone(t *testing.T) {
 
 // lateTicket has a client's first request for a ticket go astray, and returns what brings it
 // to the server after all.
-func (r *rig) lateTicket() (arrive func(), change func(*clientv3.Config)) {
+func (r *fixture) lateTicket() (arrive func(), change func(*clientv3.Config)) {
 	var late func() error
 	return func() {
 			r.Helper()
@@ -139,7 +139,7 @@ func TestTicketComesAfterLoss(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, single(t))
+			r := newFixture(t, single(t))
 			arrive, astray := r.lateTicket()
 			var failed atomic.Bool
 			arrived := make(chan struct{})
@@ -174,7 +174,7 @@ func TestTicketComesAfterLoss(t *testing.T) {
 // The same if the owner does not know of the loss yet when he releases the lock.
 func TestTicketComesBeforeRelease(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, single(t))
+	r := newFixture(t, single(t))
 	arrive, astray := r.lateTicket()
 	b := r.backend(nil, astray)
 	req := exclusive("k", time.Hour)
@@ -182,7 +182,7 @@ func TestTicketComesBeforeRelease(t *testing.T) {
 	lease := r.acquireAgain(b, req)
 	r.delete(r.keys("k")[0])
 	arrive()
-	if err := b.Release(r.within(), lease); !errors.Is(err, driver.ErrLost) {
+	if err := b.Release(r.Ctx(), lease); !errors.Is(err, driver.ErrLost) {
 		t.Errorf("released: %v", err)
 	}
 	r.nothingLeft()
@@ -192,11 +192,11 @@ func TestTicketComesBeforeRelease(t *testing.T) {
 // meanwhile, it does not end earlier for that.
 func TestGrantOvertakesRescue(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, single(t))
+	r := newFixture(t, single(t))
 	other := r.backend(nil)
 	first := exclusive("k", 20*time.Second)
 	first.Owner = "first"
-	held, err := other.Acquire(r.within(), first)
+	held, err := other.Acquire(r.Ctx(), first)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -216,7 +216,7 @@ func TestGrantOvertakesRescue(t *testing.T) {
 	t.Cleanup(func() { b.Close() })
 	req := exclusive("k", time.Minute)
 	req.Enqueue = true
-	r.until("the waiter's lease is about to end", func() bool {
+	r.Until("the waiter's lease is about to end", func() bool {
 		wantHeld(t, b, req)
 		select {
 		case <-rescuing:
@@ -225,10 +225,10 @@ func TestGrantOvertakesRescue(t *testing.T) {
 			return false
 		}
 	})
-	if err := other.Release(r.within(), held); err != nil {
+	if err := other.Release(r.Ctx(), held); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := b.Acquire(r.within(), req); err != nil {
+	if _, err := b.Acquire(r.Ctx(), req); err != nil {
 		t.Fatal(err)
 	}
 	lease := r.lease(r.keys("k")[0])
@@ -245,20 +245,20 @@ func TestAnswerIsOlderThanDeletion(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
 		reads func(call string) bool
-		ask   func(r *rig, b driver.Backend, req driver.Request, token int64) (driver.Lease, error)
+		ask   func(r *fixture, b driver.Backend, req driver.Request, token int64) (driver.Lease, error)
 	}{
-		{"to an acquisition", creates, func(r *rig, b driver.Backend, req driver.Request, _ int64) (driver.Lease, error) {
-			return b.Acquire(r.within(), req)
+		{"to an acquisition", creates, func(r *fixture, b driver.Backend, req driver.Request, _ int64) (driver.Lease, error) {
+			return b.Acquire(r.Ctx(), req)
 		}},
 		{"to a renewal", func(call string) bool {
 			return strings.Contains(call, "sort_target:CREATE") && !creates(call)
-		}, func(r *rig, b driver.Backend, req driver.Request, token int64) (driver.Lease, error) {
+		}, func(r *fixture, b driver.Backend, req driver.Request, token int64) (driver.Lease, error) {
 			return r.extend(b, driver.Lease{Key: req.Key, Owner: req.Owner, Token: token}, req.TTL)
 		}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, single(t))
+			r := newFixture(t, single(t))
 			var lose, asking atomic.Bool
 			deleting, read, deleted := make(chan struct{}), make(chan struct{}), make(chan struct{})
 			b := r.backend(nil, loseAnswers(&lose), intercept(func(ctx context.Context, call string, send func(context.Context) error) error {
@@ -277,11 +277,11 @@ func TestAnswerIsOlderThanDeletion(t *testing.T) {
 				return send(ctx)
 			}))
 			req := exclusive("k", 20*time.Second)
-			if _, err := b.Acquire(r.within(), req); err != nil {
+			if _, err := b.Acquire(r.Ctx(), req); err != nil {
 				t.Fatal(err)
 			}
 			name := r.keys("k")[0]
-			resp, err := r.admin.Get(r.within(), name)
+			resp, err := r.admin.Get(r.Ctx(), name)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -305,12 +305,12 @@ func TestAnswerIsOlderThanDeletion(t *testing.T) {
 
 // endLease revokes a lease that a backend uses for a TTL, and returns when the backend
 // knows.
-func (r *rig) endLease(b driver.Backend, lease clientv3.LeaseID, ttl time.Duration) {
+func (r *fixture) endLease(b driver.Backend, lease clientv3.LeaseID, ttl time.Duration) {
 	r.Helper()
-	if _, err := r.admin.Revoke(r.within(), lease); err != nil {
+	if _, err := r.admin.Revoke(r.Ctx(), lease); err != nil {
 		r.Fatal(err)
 	}
-	if _, err := b.Acquire(r.within(), exclusive("other", ttl)); err != nil {
+	if _, err := b.Acquire(r.Ctx(), exclusive("other", ttl)); err != nil {
 		r.Fatal(err)
 	}
 }
@@ -318,11 +318,11 @@ func (r *rig) endLease(b driver.Backend, lease clientv3.LeaseID, ttl time.Durati
 // A grant that may have been put on another lease is not relied on to be on the old one.
 func TestGrantIsNotLostWithFormerLease(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, single(t))
+	r := newFixture(t, single(t))
 	var lose atomic.Bool
 	b := r.backend(nil, loseAnswers(&lose))
 	const ttl = 20 * time.Second
-	lease, err := b.Acquire(r.within(), exclusive("k", ttl))
+	lease, err := b.Acquire(r.Ctx(), exclusive("k", ttl))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -332,7 +332,7 @@ func TestGrantIsNotLostWithFormerLease(t *testing.T) {
 		t.Fatal("answered")
 	}
 	lose.Store(false)
-	r.until("the grant is renewed", func() bool {
+	r.Until("the grant is renewed", func() bool {
 		_, err := r.extend(b, lease, ttl)
 		return err == nil
 	})
@@ -354,7 +354,7 @@ func TestNoSpaceToMove(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, single(t))
+			r := newFixture(t, single(t))
 			b := r.backend(nil, intercept(func(ctx context.Context, call string, send func(context.Context) error) error {
 				if !moves(call) {
 					return send(ctx)
@@ -365,7 +365,7 @@ func TestNoSpaceToMove(t *testing.T) {
 				return rpctypes.ErrGRPCNoSpace
 			}))
 			const ttl = 20 * time.Second
-			lease, err := b.Acquire(r.within(), exclusive("k", ttl))
+			lease, err := b.Acquire(r.Ctx(), exclusive("k", ttl))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -375,7 +375,7 @@ func TestNoSpaceToMove(t *testing.T) {
 			if err != nil {
 				t.Fatalf("not renewed: %v", err)
 			}
-			resp, err := r.admin.TimeToLive(r.within(), r.lease(r.keys("k")[0]))
+			resp, err := r.admin.TimeToLive(r.Ctx(), r.lease(r.keys("k")[0]))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -390,7 +390,7 @@ func TestNoSpaceToMove(t *testing.T) {
 // of the same owner however late it comes.
 func TestNoSpaceToAcquire(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, single(t))
+	r := newFixture(t, single(t))
 	var created atomic.Bool
 	var late func() error
 	b := r.backend(nil, intercept(func(ctx context.Context, call string, send func(context.Context) error) error {
@@ -405,11 +405,11 @@ func TestNoSpaceToAcquire(t *testing.T) {
 		return send(ctx)
 	}))
 	req := exclusive("k", 20*time.Second)
-	_, err := b.Acquire(r.within(), req)
+	_, err := b.Acquire(r.Ctx(), req)
 	wantProblem(t, err, driver.ErrNotApplied, etcdlock.ProblemNoSpace)
 	var lease driver.Lease
-	r.until("the lock is to be had", func() bool {
-		lease, err = b.Acquire(r.within(), req)
+	r.Until("the lock is to be had", func() bool {
+		lease, err = b.Acquire(r.Ctx(), req)
 		return err == nil
 	})
 	if err := late(); err != nil {

@@ -24,21 +24,21 @@ import (
 // tickets at one time.
 func TestNamesAreUsedAgain(t *testing.T) {
 	versions(t, func(t *testing.T, start func(testing.TB) []*servers.Etcd) {
-		r := newRig(t, start(t))
+		r := newFixture(t, start(t))
 		m := r.manager(nil, nil)
 		const callers, rounds = 4, 25
 		var wg sync.WaitGroup
 		for range callers {
 			wg.Go(func() {
 				for range rounds {
-					r.release(r.lock(m, "k", 20*time.Second))
+					r.Release(r.Acquire(m, "k", 20*time.Second))
 				}
 			})
 		}
 		wg.Wait()
 		names, made := map[string]bool{}, 0
 		begin := r.prefix + "k\x00"
-		for resp := range r.admin.Watch(r.within(), begin, clientv3.WithPrefix(), clientv3.WithRev(1)) {
+		for resp := range r.admin.Watch(r.Ctx(), begin, clientv3.WithPrefix(), clientv3.WithRev(1)) {
 			for _, e := range resp.Events {
 				if e.Type == mvccpb.PUT && e.IsCreate() {
 					names[string(e.Kv.Key)] = true
@@ -62,16 +62,16 @@ func TestNameIsOccupied(t *testing.T) {
 		for _, limit := range []int{1, 2} {
 			t.Run(fmt.Sprint(limit), func(t *testing.T) {
 				t.Parallel()
-				r := newRig(t, start(t))
+				r := newFixture(t, start(t))
 				b := r.backend(nil)
 				req := exclusive("k", 20*time.Second)
 				req.Limit = limit
-				lease, err := b.Acquire(r.within(), req)
+				lease, err := b.Acquire(r.Ctx(), req)
 				if err != nil {
 					t.Fatal(err)
 				}
 				name := r.keys("k")[0]
-				resp, err := r.admin.Get(r.within(), name)
+				resp, err := r.admin.Get(r.Ctx(), name)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -80,31 +80,31 @@ func TestNameIsOccupied(t *testing.T) {
 				replace := func() {
 					t.Helper()
 					for _, op := range []clientv3.Op{clientv3.OpDelete(name), clientv3.OpPut(name, others)} {
-						if _, err := r.admin.Do(r.within(), op); err != nil {
+						if _, err := r.admin.Do(r.Ctx(), op); err != nil {
 							t.Fatal(err)
 						}
 					}
 				}
 				still := func(what string) {
 					t.Helper()
-					resp, err := r.admin.Get(r.within(), name)
+					resp, err := r.admin.Get(r.Ctx(), name)
 					if err != nil || len(resp.Kvs) != 1 || string(resp.Kvs[0].Value) != others || resp.Kvs[0].Version != 1 {
 						t.Fatalf("%s: the other has %v, %v", what, resp, err)
 					}
 				}
 				replace()
 				batch := []driver.Renewal{{Lease: lease}}
-				b.Extend(r.within(), batch)
+				b.Extend(r.Ctx(), batch)
 				if _, ok := errors.AsType[*driver.LostError](batch[0].Err); !ok {
 					t.Errorf("renewed: %v", batch[0].Err)
 				}
 				still("a renewal")
-				if err := b.Release(r.within(), lease); !errors.Is(err, driver.ErrLost) {
+				if err := b.Release(r.Ctx(), lease); !errors.Is(err, driver.ErrLost) {
 					t.Errorf("released: %v", err)
 				}
 				still("a release")
 				for range limit - 1 { // what the other leaves is to be had
-					if _, err := b.Acquire(r.within(), req); err != nil {
+					if _, err := b.Acquire(r.Ctx(), req); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -120,16 +120,16 @@ func TestNameIsOccupied(t *testing.T) {
 				if n := len(r.keys("k")); n != limit+1 {
 					t.Errorf("%d tickets, want %d", n, limit+1)
 				}
-				if _, err := r.admin.Delete(r.within(), name); err != nil {
+				if _, err := r.admin.Delete(r.Ctx(), name); err != nil {
 					t.Fatal(err)
 				}
-				if _, err := b.Acquire(r.within(), third); err != nil {
+				if _, err := b.Acquire(r.Ctx(), third); err != nil {
 					t.Fatal(err)
 				}
 				// A withdrawal that comes late finds another under the name.
 				name = r.keys("k")[limit-1]
 				replace()
-				if err := b.Release(r.within(), driver.Lease{Key: "k", Owner: "third"}); err != nil {
+				if err := b.Release(r.Ctx(), driver.Lease{Key: "k", Owner: "third"}); err != nil {
 					t.Error(err)
 				}
 				still("a withdrawal")
@@ -141,25 +141,25 @@ func TestNameIsOccupied(t *testing.T) {
 // One who has only heard of an owner by its value withdraws that owner's ticket alone.
 func TestWithdrawalByAnotherClient(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, single(t))
+	r := newFixture(t, single(t))
 	a, b := r.backend(nil), r.backend(nil)
 	holder, waiter := exclusive("k", 20*time.Second), exclusive("k", 20*time.Second)
 	waiter.Owner, waiter.Enqueue = "waiter", true
-	lease, err := a.Acquire(r.within(), holder)
+	lease, err := a.Acquire(r.Ctx(), holder)
 	if err != nil {
 		t.Fatal(err)
 	}
 	wantHeld(t, a, waiter)
-	if err := b.Release(r.within(), driver.Lease{Key: "k", Owner: "waiter"}); err != nil {
+	if err := b.Release(r.Ctx(), driver.Lease{Key: "k", Owner: "waiter"}); err != nil {
 		t.Error(err)
 	}
 	if n := len(r.keys("k")); n != 1 {
 		t.Errorf("%d tickets, want 1", n)
 	}
-	if again, err := b.Acquire(r.within(), holder); err != nil || again.Token != lease.Token {
+	if again, err := b.Acquire(r.Ctx(), holder); err != nil || again.Token != lease.Token {
 		t.Errorf("asked for by another client: %+v, %v", again, err)
 	}
-	if err := b.Release(r.within(), lease); err != nil {
+	if err := b.Release(r.Ctx(), lease); err != nil {
 		t.Error(err)
 	}
 	if n := len(r.keys("k")); n != 0 {
@@ -218,37 +218,37 @@ func TestUnansweredMove(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, single(t))
+			r := newFixture(t, single(t))
 			var lose atomic.Bool
 			b, other := r.backend(nil, loseAnswers(&lose)), r.backend(nil)
 			req := exclusive("k", 12*time.Second)
 			req.Enqueue = true
 			var move func() error
 			if tc.holds {
-				lease, err := b.Acquire(r.within(), req)
+				lease, err := b.Acquire(r.Ctx(), req)
 				if err != nil {
 					t.Fatal(err)
 				}
 				move = func() error {
 					lease.TTL = time.Hour
 					batch := []driver.Renewal{{Lease: lease}}
-					b.Extend(r.within(), batch)
+					b.Extend(r.Ctx(), batch)
 					return batch[0].Err
 				}
 			} else {
 				req.TTL = time.Hour
 				first := exclusive("k", 20*time.Second)
 				first.Owner = "first"
-				lease, err := other.Acquire(r.within(), first)
+				lease, err := other.Acquire(r.Ctx(), first)
 				if err != nil {
 					t.Fatal(err)
 				}
 				wantHeld(t, b, req)
-				if err := other.Release(r.within(), lease); err != nil {
+				if err := other.Release(r.Ctx(), lease); err != nil {
 					t.Fatal(err)
 				}
 				move = func() error {
-					_, err := b.Acquire(r.within(), req)
+					_, err := b.Acquire(r.Ctx(), req)
 					return err
 				}
 			}
@@ -263,16 +263,16 @@ func TestUnansweredMove(t *testing.T) {
 				t.Fatal("it was not moved")
 			}
 			if !tc.again {
-				if _, err := r.admin.Revoke(r.within(), short); err != nil {
+				if _, err := r.admin.Revoke(r.Ctx(), short); err != nil {
 					t.Fatal(err)
 				}
-				r.until("nothing is left", func() bool { return len(r.keys("k")) == 0 })
+				r.Until("nothing is left", func() bool { return len(r.keys("k")) == 0 })
 			}
-			lease, err := b.Acquire(r.within(), req) // as a waiter does that is told
+			lease, err := b.Acquire(r.Ctx(), req) // as a waiter does that is told
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := b.Release(r.within(), lease); err != nil {
+			if err := b.Release(r.Ctx(), lease); err != nil {
 				t.Error(err)
 			}
 			if left := r.keys("k"); len(left) != 0 {
@@ -285,29 +285,29 @@ func TestUnansweredMove(t *testing.T) {
 // A request that was not answered does not keep its owner at a name that is occupied.
 func TestUnansweredAtOccupiedName(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, single(t))
+	r := newFixture(t, single(t))
 	var lose atomic.Bool
 	b := r.backend(nil, loseAnswers(&lose))
 	req := exclusive("k", 20*time.Second)
-	lease, err := b.Acquire(r.within(), req)
+	lease, err := b.Acquire(r.Ctx(), req)
 	if err != nil {
 		t.Fatal(err)
 	}
 	name := r.keys("k")[0]
-	resp, err := r.admin.Get(r.within(), name)
+	resp, err := r.admin.Get(r.Ctx(), name)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := b.Release(r.within(), lease); err != nil {
+	if err := b.Release(r.Ctx(), lease); err != nil {
 		t.Fatal(err)
 	}
 	others := strings.Replace(string(resp.Kvs[0].Value), " o ", " p ", 1)
-	if _, err := r.admin.Put(r.within(), name, others); err != nil {
+	if _, err := r.admin.Put(r.Ctx(), name, others); err != nil {
 		t.Fatal(err)
 	}
 	req.Enqueue = true
 	lose.Store(true)
-	if _, err := b.Acquire(r.within(), req); err == nil || errors.Is(err, driver.ErrNotApplied) {
+	if _, err := b.Acquire(r.Ctx(), req); err == nil || errors.Is(err, driver.ErrNotApplied) {
 		t.Fatalf("%v, want an unknown outcome", err)
 	}
 	lose.Store(false)
@@ -315,7 +315,7 @@ func TestUnansweredAtOccupiedName(t *testing.T) {
 	if n := len(r.keys("k")); n != 2 {
 		t.Errorf("%d tickets, want 2", n)
 	}
-	if err := b.Release(r.within(), driver.Lease{Key: "k", Owner: "o"}); err != nil {
+	if err := b.Release(r.Ctx(), driver.Lease{Key: "k", Owner: "o"}); err != nil {
 		t.Error(err)
 	}
 	if left := r.keys("k"); len(left) != 1 || left[0] != name {

@@ -12,6 +12,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
+	"github.com/go-dlm/dlm/tests/rig"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -24,7 +26,7 @@ func several(n int, ttl ...time.Duration) []driver.Request {
 }
 
 // few is a server that allows 16 operations in a transaction.
-var few = shared(1, servers.EtcdConfig{Args: []string{"--max-txn-ops", "16"}})
+var few = own(1, servers.EtcdConfig{Args: []string{"--max-txn-ops", "16"}})
 
 // As many keys as fit in a transaction are taken in one entry of the log; more are
 // refused, and nothing is left.
@@ -35,17 +37,17 @@ func TestSeveralKeysFit(t *testing.T) {
 		start     func(testing.TB) []*servers.Etcd
 		fit, more int
 	}{
-		{"new", single, 118, 119},
-		{"old", old, 118, 119},
+		{"new", ownSingle, 118, 119},
+		{"old", ownOld, 118, 119},
 		{"fewer allowed", few, 14, 15},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, c.start(t))
+			r := newFixture(t, c.start(t))
 			b := r.backend(nil)
 			ttls := []time.Duration{20 * time.Second, 30 * time.Second}
 			for range 2 { // there are leases when it is asked again
-				if _, err := b.AcquireAll(r.within(), several(c.more, ttls...)); !errors.Is(err, errors.ErrUnsupported) {
+				if _, err := b.AcquireAll(r.Ctx(), several(c.more, ttls...)); !errors.Is(err, errors.ErrUnsupported) {
 					t.Errorf("%d keys: %v, want ErrUnsupported", c.more, err)
 				}
 			}
@@ -54,7 +56,7 @@ func TestSeveralKeysFit(t *testing.T) {
 			}
 			applied := func() float64 { return r.members[0].Metric("etcd_server_proposals_applied_total") }
 			before := applied()
-			leases, err := b.AcquireAll(r.within(), several(c.fit, ttls...))
+			leases, err := b.AcquireAll(r.Ctx(), several(c.fit, ttls...))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -62,7 +64,7 @@ func TestSeveralKeysFit(t *testing.T) {
 				t.Errorf("%d keys took %.0f entries", c.fit, n)
 			}
 			for _, l := range leases {
-				if err := b.Release(r.within(), l); err != nil {
+				if err := b.Release(r.Ctx(), l); err != nil {
 					t.Error(err)
 				}
 			}
@@ -73,21 +75,21 @@ func TestSeveralKeysFit(t *testing.T) {
 // A lease that has ended takes none of the keys along, and leaves none.
 func TestSeveralKeysOnEndedLease(t *testing.T) {
 	versions(t, func(t *testing.T, start func(testing.TB) []*servers.Etcd) {
-		r := newRig(t, start(t))
+		r := newFixture(t, start(t))
 		b := r.backend(nil)
 		reqs := several(4, 20*time.Second, 30*time.Second)
 		for i := range 4 {
-			leases, err := b.AcquireAll(r.within(), reqs)
+			leases, err := b.AcquireAll(r.Ctx(), reqs)
 			if err != nil {
 				t.Fatal(err)
 			}
 			lease := r.lease(r.keys(reqs[i].Key)[0])
 			for _, l := range leases {
-				if err := b.Release(r.within(), l); err != nil {
+				if err := b.Release(r.Ctx(), l); err != nil {
 					t.Error(err)
 				}
 			}
-			if _, err := r.admin.Revoke(r.within(), lease); err != nil {
+			if _, err := r.admin.Revoke(r.Ctx(), lease); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -97,11 +99,11 @@ func TestSeveralKeysOnEndedLease(t *testing.T) {
 // Several keys that were asked for in vain and withdrawn are not granted later.
 func TestSeveralKeysLate(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, three(t))
-	cut := newCuts(t)
+	r := newFixture(t, three(t))
+	cut := rig.NewNetwork(t)
 	b := r.backend(cut)
 	warm := exclusive("warm", 20*time.Second)
-	if _, err := b.Acquire(r.within(), warm); err != nil {
+	if _, err := b.Acquire(r.Ctx(), warm); err != nil {
 		t.Fatal(err)
 	}
 	briefly := func(f func(context.Context) error) error {
@@ -110,20 +112,20 @@ func TestSeveralKeysLate(t *testing.T) {
 		return f(ctx)
 	}
 	reqs := several(3, 20*time.Second)
-	for i := range 12 {
-		cut.each(func(p *servers.Proxy) { p.Hold(servers.Up) })
+	for i := range longtest.Pick(3, 12) {
+		cut.Apply(func(p *servers.Proxy) { p.Hold(servers.Up) })
 		if err := briefly(func(ctx context.Context) error { _, err := b.AcquireAll(ctx, reqs); return err }); !errors.Is(err, context.DeadlineExceeded) {
 			t.Fatalf("%v, want context.DeadlineExceeded", err)
 		}
 		// The request is on its way to one of the members, which may be the one that goes on last.
 		for n := range 3 {
-			p, err := cut.to(r.members[(i+n)%3].Addr())
+			p, err := cut.Proxy(r.members[(i+n)%3].Addr())
 			if err != nil {
 				t.Fatal(err)
 			}
 			if n == 2 {
 				for _, req := range reqs {
-					r.until("it is withdrawn", func() bool {
+					r.Until("it is withdrawn", func() bool {
 						return briefly(func(ctx context.Context) error {
 							return b.Release(ctx, driver.Lease{Key: req.Key, Owner: req.Owner})
 						}) == nil
@@ -145,11 +147,11 @@ func TestSeveralKeysLate(t *testing.T) {
 // More locks than fit in a transaction are renewed, and moved to another lease.
 func TestRenewalsFit(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, few(t))
+	r := newFixture(t, few(t))
 	b := r.backend(nil)
 	var batch []driver.Renewal
 	for _, req := range several(40, 20*time.Second) {
-		lease, err := b.Acquire(r.within(), req)
+		lease, err := b.Acquire(r.Ctx(), req)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -159,7 +161,7 @@ func TestRenewalsFit(t *testing.T) {
 		for i := range batch {
 			batch[i].Lease.TTL = ttl
 		}
-		b.Extend(r.within(), batch)
+		b.Extend(r.Ctx(), batch)
 		for _, one := range batch {
 			if one.Err != nil || one.Lease.TTL < ttl {
 				t.Fatalf("%v: %+v", ttl, one)
@@ -172,7 +174,7 @@ func TestRenewalsFit(t *testing.T) {
 // not be withdrawn otherwise.
 func TestSeveralKeysWithLastSpace(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, single(t))
+	r := newFixture(t, single(t))
 	var full, looked atomic.Bool
 	b := r.backend(nil, intercept(func(ctx context.Context, call string, send func(context.Context) error) error {
 		switch {
@@ -186,13 +188,13 @@ func TestSeveralKeysWithLastSpace(t *testing.T) {
 		return send(ctx)
 	}))
 	reqs := several(3, 20*time.Second)
-	if _, err := b.AcquireAll(r.within(), reqs); err == nil || errors.Is(err, driver.ErrNotApplied) {
+	if _, err := b.AcquireAll(r.Ctx(), reqs); err == nil || errors.Is(err, driver.ErrNotApplied) {
 		t.Errorf("%v, want an unknown outcome", err)
 	}
 	for _, req := range reqs {
-		if err := b.Release(r.within(), driver.Lease{Key: req.Key, Owner: req.Owner}); err != nil {
+		if err := b.Release(r.Ctx(), driver.Lease{Key: req.Key, Owner: req.Owner}); err != nil {
 			t.Error(err)
 		}
-		r.until("nothing is left", func() bool { return len(r.keys(req.Key)) == 0 })
+		r.Until("nothing is left", func() bool { return len(r.keys(req.Key)) == 0 })
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -13,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/tests/rig"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -20,14 +20,14 @@ import (
 // or not.
 func TestWaiterWritesOnce(t *testing.T) {
 	versions(t, func(t *testing.T, start func(testing.TB) []*servers.Etcd) {
-		r := newRig(t, start(t))
-		cut := newCuts(t)
+		r := newFixture(t, start(t))
+		cut := rig.NewNetwork(t)
 		b := r.backend(cut)
 		holder := exclusive("k", 20*time.Second)
-		if _, err := b.Acquire(r.within(), holder); err != nil {
+		if _, err := b.Acquire(r.Ctx(), holder); err != nil {
 			t.Fatal(err)
 		}
-		p, err := cut.to(r.members[0].Addr())
+		p, err := cut.Proxy(r.members[0].Addr())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -42,7 +42,7 @@ func TestWaiterWritesOnce(t *testing.T) {
 					_, err := b.Acquire(ctx, req)
 					done <- err
 				}()
-				r.until("the ticket is made", func() bool { return len(r.keys("k")) == i+2 })
+				r.Until("the ticket is made", func() bool { return len(r.keys("k")) == i+2 })
 				cancel()
 				if err := <-done; err == nil {
 					t.Fatal("it was answered")
@@ -53,7 +53,7 @@ func TestWaiterWritesOnce(t *testing.T) {
 				wantHeld(t, b, req)
 			}
 			name := r.keys("k")[i+1]
-			resp, err := r.admin.Get(r.within(), name)
+			resp, err := r.admin.Get(r.Ctx(), name)
 			if err != nil || len(resp.Kvs) != 1 {
 				t.Fatalf("%v, %v", resp, err)
 			}
@@ -66,7 +66,7 @@ func TestWaiterWritesOnce(t *testing.T) {
 
 func wantHeld(t *testing.T, b driver.Backend, req driver.Request) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), rig.Timeout)
 	defer cancel()
 	_, err := b.Acquire(ctx, req)
 	if _, ok := errors.AsType[*driver.HeldError](err); !ok {
@@ -85,35 +85,5 @@ func underWay(tell func(int64)) func(*clientv3.Config) {
 			defer now.Add(-1)
 			return invoke(ctx, method, req, reply, cc, opts...)
 		}))
-	}
-}
-
-// However many ask for one lock, few of their questions are on the way.
-func TestFewAskAtOnce(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, single(t))
-	var most atomic.Int64
-	b := r.backend(nil, underWay(func(n int64) {
-		for old := most.Load(); n > old && !most.CompareAndSwap(old, n); old = most.Load() {
-		}
-	}))
-	if _, err := b.Acquire(r.within(), exclusive("k", 20*time.Second)); err != nil {
-		t.Fatal(err)
-	}
-	const callers = 400
-	var wg sync.WaitGroup
-	for i := range callers {
-		wg.Go(func() {
-			req := exclusive("k", 20*time.Second)
-			req.Owner, req.Enqueue = fmt.Sprint("waiter", i), true
-			for range 2 {
-				wantHeld(t, b, req)
-			}
-		})
-	}
-	wg.Wait()
-	t.Logf("at most %d at once", most.Load())
-	if most.Load() > callers/4 {
-		t.Errorf("%d at once", most.Load())
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"os"
 	"path/filepath"
 	"strings"
 	"time"
@@ -68,8 +69,11 @@ func (e *Etcd) args(cfg *EtcdConfig, all []*Etcd) []string {
 		"--listen-peer-urls", e.peerURL(),
 		"--initial-cluster", strings.Join(cluster, ","),
 		"--initial-cluster-token", all[0].dir,
-		// A leader is missed sooner, and leases may be shorter, than by default.
-		"--heartbeat-interval", "50", "--election-timeout", "500",
+	}
+	if len(all) == 1 {
+		// A lone member has no failover. This only shortens its start, and lowers the
+		// shortest lease from 2s to 1s.
+		args = append(args, "--heartbeat-interval", "50", "--election-timeout", "500")
 	}
 	if cfg.TLS {
 		args = append(args, "--cert-file", filepath.Join(e.dir, certFile), "--key-file", filepath.Join(e.dir, keyFile))
@@ -82,6 +86,16 @@ func (e *Etcd) args(cfg *EtcdConfig, all []*Etcd) []string {
 		args = append(args, "--unsafe-no-fsync")
 	}
 	return append(args, cfg.Args...)
+}
+
+// RestartEmpty restarts the server without its data.
+func (e *Etcd) RestartEmpty() {
+	e.tb.Helper()
+	e.Kill()
+	if err := os.RemoveAll(filepath.Join(e.dir, "data")); err != nil {
+		e.tb.Fatalf("servers: %v", err)
+	}
+	e.Restart()
 }
 
 // healthy requests a read that needs a leader.

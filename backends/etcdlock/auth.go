@@ -1,0 +1,49 @@
+package etcdlock
+
+import (
+	"context"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// EnableTokenRefresh lets a client with a user name and password replace an
+// expired authentication token on etcd 3.4. The client sends the expired token
+// with its request for a new one, and such a server can reject that request, after
+// which every call times out. Later servers do not need it.
+//
+// It replaces client.Auth, so call it before any other use of the client.
+func EnableTokenRefresh(client *clientv3.Client) {
+	if client != nil && !refreshesToken(client) {
+		client.Auth = refreshingAuth{client.Auth}
+	}
+}
+
+func refreshesToken(client *clientv3.Client) bool {
+	_, ok := client.Auth.(refreshingAuth)
+	return ok
+}
+
+type refreshingAuth struct{ clientv3.Auth }
+
+// authenticating marks the context of an Authenticate call.
+type authenticating struct{}
+
+// Authenticate is re-entered by the client when the server rejects the token sent
+// with it. The inner call returns an empty token, so the client retries without one.
+func (a refreshingAuth) Authenticate(ctx context.Context, name, password string) (*clientv3.AuthenticateResponse, error) {
+	if ctx.Value(authenticating{}) != nil {
+		return &clientv3.AuthenticateResponse{}, nil
+	}
+	return a.Auth.Authenticate(context.WithValue(ctx, authenticating{}, true), name, password)
+}
+
+const tokenRefreshFix = "call etcdlock.EnableTokenRefresh on the new client, or upgrade to etcd 3.5 or later"
+
+// tokenRefreshWarning describes the risk that EnableTokenRefresh removes, or
+// returns "" if there is none with this server version.
+func (b *Backend) tokenRefreshWarning(version string) string {
+	if version == "" || !older(version, "3.5") || b.client.Username == "" || refreshesToken(b.client) {
+		return ""
+	}
+	return "etcd " + version + " may refuse to replace an expired authentication token"
+}

@@ -1,0 +1,59 @@
+package etcdlock_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/go-dlm/dlm/backends/etcdlock"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/tests/rig"
+)
+
+func TestDeadServerIsUnreachable(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, ownSingle(t))
+	used, unused := r.backend(nil), r.backend(nil)
+	lease := r.Granted(used, exclusive("k", time.Minute))
+	r.members[0].Kill()
+	for _, b := range []*etcdlock.Backend{used, unused} {
+		for name, call := range map[string]func(context.Context) error{
+			"Acquire":      func(ctx context.Context) error { return errOf(b.Acquire(ctx, exclusive("j", time.Minute))) },
+			"AcquireAll":   func(ctx context.Context) error { return errOf(b.AcquireAll(ctx, several(2, time.Minute))) },
+			"Release":      func(ctx context.Context) error { return b.Release(ctx, lease) },
+			"Inspect":      func(ctx context.Context) error { return errOf(b.Inspect(ctx, "k")) },
+			"List":         func(ctx context.Context) error { return errOf(b.List(ctx, "", "", 0)) },
+			"ForceRelease": func(ctx context.Context) error { return errOf(b.ForceRelease(ctx, "k", 0)) },
+			"Listen":       func(context.Context) error { return b.Listen(r.Ctx(), "m", func(driver.Event) {}) },
+			"Extend": func(ctx context.Context) error {
+				batch := []driver.Renewal{{Lease: lease}}
+				b.Extend(ctx, batch)
+				return batch[0].Err
+			},
+		} {
+			r.Until(name+" returns an UnreachableError", func() bool {
+				ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+				defer cancel()
+				return errors.As(call(ctx), new(*driver.UnreachableError))
+			})
+		}
+	}
+}
+
+func TestServerComesBackEmpty(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, ownSingle(t))
+	a, b := r.manager(nil, nil), r.manager(nil, nil)
+	for range 20 {
+		r.Release(r.Acquire(a, "k", time.Hour))
+	}
+	l := r.Acquire(a, "k", time.Hour)
+	waiter := r.queue(b, "k", time.Hour)
+	r.members[0].RestartEmpty()
+	r.LostWithin(l, rig.Timeout)
+	second := r.Await(waiter, "the waiter from before the restart")
+	third := r.queue(a, "k", time.Hour)
+	r.Release(second)
+	r.Release(r.Await(third, "a waiter from after the restart"))
+}
