@@ -1,9 +1,11 @@
 package consullock
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 	"time"
@@ -31,9 +33,9 @@ func (b *Backend) Acquire(ctx context.Context, req driver.Request) (driver.Lease
 			return lease, err
 		}
 	}
-	err = fmt.Errorf("%w: consullock: key %q did not hold still", driver.ErrNotApplied, req.Key)
+	err = fmt.Errorf("%w: consullock: key %q kept changing during the request", driver.ErrNotApplied, req.Key)
 	if a.has() {
-		err = fmt.Errorf("consullock: key %q did not hold still", req.Key)
+		err = fmt.Errorf("consullock: key %q kept changing during the request", req.Key)
 	}
 	a.leave(err)
 	return driver.Lease{}, err
@@ -156,9 +158,13 @@ func (a *acquisition) readFailed(err error) error {
 func unconfirmed(ctx context.Context, err error) error {
 	switch {
 	case ctx.Err() != nil:
-		return fmt.Errorf("consullock: no reply yet: %w", ctx.Err())
+		return fmt.Errorf("consullock: no response from Consul: %w", ctx.Err())
 	case certain(err):
-		return fmt.Errorf("consullock: the ticket is there, but not confirmed: %v", err)
+		plain := fmt.Errorf("consullock: could not confirm the queued request: %v", err)
+		if errors.As(err, new(*net.OpError)) {
+			return &driver.UnreachableError{Err: plain}
+		}
+		return plain
 	}
 	return err
 }
@@ -222,25 +228,21 @@ func (a *acquisition) takeFree() (driver.Lease, bool, error) {
 		{Verb: api.KVCheckNotExists, Key: a.base + queueName},
 		{Verb: api.KVCheckNotExists, Key: name},
 		a.put(name, s),
+		{Verb: api.KVGetTree, Key: a.base},
 	}
-	delays := b.delays(a.e)
-	if delays {
-		ops = append(ops, b.claimOps(a.e, s)...)
-	}
-	ops = append(ops, &api.KVTxnOp{Verb: api.KVGetTree, Key: a.base + waitSection})
 	results, no, err := b.txn(a.ctx, ops)
 	switch {
 	case err != nil:
 		return driver.Lease{}, false, a.failed(err, s)
-	case no == nil && len(pairs(results, a.base+waitSection)) > 0:
-		// The queue's key was deleted by hand, with tickets in the queue.
-		alive, err := a.made(results, name, s, delays)
+	case no == nil && a.hasOtherRecords(results, name):
+		// Somebody deleted the queue key, or wrote a record without it.
+		alive, err := a.made(results, name, s)
 		if alive {
 			err = a.undo(time.Now())
 		}
 		return driver.Lease{}, err == nil, err
 	case no == nil:
-		return a.took(results, name, s, delays)
+		return a.took(results, name, s)
 	case strings.Contains(no.says, lockDelayed) && !req.Enqueue:
 		return driver.Lease{}, false, &driver.HeldError{}
 	case strings.Contains(no.says, lockDelayed):
@@ -254,40 +256,11 @@ func (a *acquisition) takeFree() (driver.Lease, bool, error) {
 	return driver.Lease{}, false, nil
 }
 
-// delays says whether a lock is to stay free for some time if its holder dies.
-func (b *Backend) delays(e *entry) bool {
-	return b.opts.LockDelay > 0 && e.mode == driver.Exclusive && e.limit == 1
-}
-
-// claimOps lock the key that Consul keeps from others for some time after the
-// session has ended. Who holds the lock may take it from whoever forgot it.
-func (b *Backend) claimOps(e *entry, s *session) []*api.KVTxnOp {
-	name := lockBase(b.opts.Prefix, e.key) + delayName
-	return []*api.KVTxnOp{{Verb: api.KVDelete, Key: name}, {Verb: api.KVLock, Key: name, Session: s.id}}
-}
-
-// claim claims the key that is delayed. It returns false if it is too early.
-func (a *acquisition) claim(s *session) (claimed, again bool, err error) {
-	b, e := a.b, a.e
-	b.mu.Lock()
-	create := e.create
-	ops := []*api.KVTxnOp{{Verb: api.KVCheckIndex, Key: e.name, Index: e.mod}}
-	b.mu.Unlock()
-	_, no, err := b.txn(a.ctx, append(ops, b.claimOps(e, s)...))
-	switch {
-	case err != nil:
-		return false, false, unconfirmed(a.ctx, err)
-	case no != nil && strings.Contains(no.says, lockDelayed):
-		return false, false, nil
-	case no != nil && no.op == 0:
-		return false, true, nil
-	case no != nil:
-		return false, true, b.fenced(a.ctx, s)
-	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	e.claimed = e.create == create
-	return true, false, nil
+// hasOtherRecords reports whether results show a record of the lock besides own.
+func (a *acquisition) hasOtherRecords(results api.TxnResults, own string) bool {
+	others := slices.DeleteFunc(pairs(results, a.base), func(kv *api.KVPair) bool { return kv.Key == own })
+	st, err := parseState(a.base, others)
+	return err != nil || len(st.list) > 0
 }
 
 // fence makes sure that a request does not come behind the withdrawal of its
@@ -334,8 +307,8 @@ func (e *entry) doubt(s *session) {
 }
 
 // took notes that the lock was free and has been taken.
-func (a *acquisition) took(results api.TxnResults, name string, s *session, claimed bool) (driver.Lease, bool, error) {
-	alive, err := a.made(results, name, s, claimed)
+func (a *acquisition) took(results api.TxnResults, name string, s *session) (driver.Lease, bool, error) {
+	alive, err := a.made(results, name, s)
 	if !alive {
 		return driver.Lease{}, err == nil, err
 	}
@@ -348,7 +321,7 @@ func (a *acquisition) took(results api.TxnResults, name string, s *session, clai
 
 // made takes note of the ticket that a transaction has made. It returns false if that
 // has come to its end meanwhile, with its session, or if the server hides it.
-func (a *acquisition) made(results api.TxnResults, name string, s *session, claimed bool) (bool, error) {
+func (a *acquisition) made(results api.TxnResults, name string, s *session) (bool, error) {
 	b, e := a.b, a.e
 	kvs := pairs(results, name)
 	if len(kvs) == 0 {
@@ -363,7 +336,6 @@ func (a *acquisition) made(results api.TxnResults, name string, s *session, clai
 		b.add(e) // it was withdrawn meanwhile, and will be again
 	}
 	b.found(e, &ticket{name: name, create: kvs[0].CreateIndex, mod: kvs[0].ModifyIndex, session: s.id})
-	e.claimed = claimed
 	return true, nil
 }
 
@@ -382,6 +354,9 @@ func (a *acquisition) join(st state) (driver.Lease, bool, error) {
 		b.found(e, &t)
 		b.mu.Unlock()
 		return a.decide(st, i)
+	}
+	if err := checkFormat(st.list); err != nil {
+		return driver.Lease{}, false, err
 	}
 	if len(st.list) > 0 && st.list[0].limit != req.Limit {
 		return driver.Lease{}, false, &driver.LimitError{Key: req.Key, Want: req.Limit, Have: st.list[0].limit}
@@ -420,7 +395,7 @@ func (a *acquisition) try(st state) (driver.Lease, bool, error) {
 	case err != nil:
 		return driver.Lease{}, false, a.failed(err, s)
 	case no == nil:
-		lease, _, err := a.took(results, name, s, false)
+		lease, _, err := a.took(results, name, s)
 		return lease, err == nil && lease.Token == 0, err
 	case no.op == 0 || no.op == len(ops)-1:
 		if err := b.fenced(a.ctx, s); err != nil {
@@ -447,6 +422,9 @@ func (a *acquisition) ticket(name string, more ...*api.KVTxnOp) (api.TxnResults,
 	switch {
 	case err != nil:
 		return nil, nil, driver.Lease{}, false, a.failed(err, s)
+	case no != nil && strings.Contains(no.says, lockDelayed):
+		// The owner's previous ticket had this name, and its session was invalidated.
+		return nil, nil, driver.Lease{}, false, &driver.HeldError{}
 	case no != nil && no.op == 1:
 		// It is there, since a call by another client.
 		st, err := b.read(a.ctx, req.Key)
@@ -473,7 +451,7 @@ func (a *acquisition) queueUp(place *driver.HeldError) (driver.Lease, bool, erro
 	if results == nil {
 		return lease, again, err
 	}
-	if alive, err := a.made(results, name, s, false); !alive {
+	if alive, err := a.made(results, name, s); !alive {
 		return driver.Lease{}, err == nil, err
 	}
 	b.mu.Lock()
@@ -488,7 +466,7 @@ func (a *acquisition) queueUp(place *driver.HeldError) (driver.Lease, bool, erro
 
 // hidden is the error if the server does not show what it has just written.
 func (b *Backend) hidden() error {
-	return problem(ProblemPermission, nil, "the token may not read what it writes; it needs %s", rules(b.opts.Prefix))
+	return problem(ProblemPermission, nil, "the token cannot read the keys it writes; it needs %s", rules(b.opts.Prefix))
 }
 
 // enqueue makes a ticket behind all others, and sees who they are.
@@ -499,13 +477,16 @@ func (a *acquisition) enqueue() (driver.Lease, bool, error) {
 	if results == nil {
 		return lease, again, err
 	}
-	if alive, err := a.made(results, name, s, false); !alive {
+	if alive, err := a.made(results, name, s); !alive {
 		return driver.Lease{}, err == nil, err
 	}
 	st, err := parseState(a.base, pairs(results[min(3, len(results)):], a.base))
 	last := len(st.list) - 1
 	if err == nil && (last < 0 || st.list[last].name != name) {
 		err = b.hidden()
+	}
+	if err == nil {
+		err = checkFormat(st.list)
 	}
 	if err == nil {
 		// Mostly that was looked at before, but somebody may have come meanwhile.
@@ -546,6 +527,9 @@ func (a *acquisition) undo(hot time.Time) error {
 func (a *acquisition) decide(st state, i int) (driver.Lease, bool, error) {
 	b, e := a.b, a.e
 	own := st.list[i]
+	if err := checkFormat(st.list[:i]); err != nil {
+		return driver.Lease{}, false, cmp.Or(a.undo(time.Time{}), err)
+	}
 	b.mu.Lock()
 	if e.create != own.create {
 		b.mu.Unlock()
@@ -598,7 +582,7 @@ func (a *acquisition) confirm() (driver.Lease, bool, error) {
 	}
 	b.mu.Lock()
 	s = e.session
-	early := b.delays(e) && !e.claimed && s != nil
+	early := e.delayed() && !e.claimed
 	b.mu.Unlock()
 	if early {
 		claimed, again, err := a.claim(s)
@@ -621,6 +605,7 @@ func (a *acquisition) confirm() (driver.Lease, bool, error) {
 		return driver.Lease{}, true, nil
 	}
 	e.granted, e.first = true, false
+	nudge(s.granted)
 	return b.leaseOf(e, req.TTL, a.start), false, nil
 }
 
@@ -629,81 +614,4 @@ func (b *Backend) leaseOf(e *entry, ttl time.Duration, from time.Time) driver.Le
 	return driver.Lease{
 		Key: e.key, Owner: e.owner, Token: int64(e.create), TTL: ttl, Mode: e.mode, Age: e.session.lacks(from, ttl),
 	}
-}
-
-// move puts a ticket on a session that does for its TTL; it keeps its create index.
-// It returns false if the ticket is gone.
-func (b *Backend) move(ctx context.Context, e *entry, create uint64) (bool, error) {
-	b.mu.Lock()
-	var own ticket
-	if e.create == create && e.session != nil {
-		own = ticket{name: e.name, create: create, mod: e.mod, session: e.session.id}
-	}
-	b.mu.Unlock()
-	for range maxLooks {
-		if own.name == "" {
-			st, err := b.read(ctx, e.key)
-			if err != nil {
-				return false, err
-			}
-			i := find(st.list, e.owner)
-			there := i >= 0 && st.list[i].create == create
-			b.mu.Lock()
-			switch {
-			case e.create != create:
-			case there:
-				b.found(e, &st.list[i])
-			default:
-				b.drop(e)
-			}
-			b.mu.Unlock()
-			if !there {
-				return false, nil
-			}
-			own = st.list[i]
-		}
-		b.mu.Lock()
-		there, ttl, done := e.create == create, e.ttl, good(e.session, e.ttl)
-		b.mu.Unlock()
-		if !there || done {
-			return there, nil // it may have been moved by another call, for a longer TTL
-		}
-		s, err := b.session(ctx, class(ttl, b.opts.MinSessionTTL))
-		if err != nil {
-			return false, err
-		}
-		if own.session == s.id {
-			continue // it has been renewed meanwhile
-		}
-		put := b.putOp(e, own.name, s)
-		free := *put
-		free.Verb, free.Session = api.KVUnlock, own.session
-		ops := []*api.KVTxnOp{b.fence(s), {Verb: api.KVCheckIndex, Key: own.name, Index: own.mod}, &free, put}
-		b.mu.Lock()
-		if e.claimed {
-			ops = append(ops, b.claimOps(e, s)...)
-		}
-		_, unsure := e.unsure[s]
-		e.doubt(s) // the session that it leaves may end before there is an answer
-		b.mu.Unlock()
-		results, no, err := b.txn(ctx, ops)
-		kvs := pairs(results, own.name)
-		b.mu.Lock()
-		if len(kvs) > 0 && e.create == create {
-			b.found(e, &ticket{name: e.name, create: create, mod: kvs[len(kvs)-1].ModifyIndex, session: s.id})
-		}
-		if !unsure && (err == nil || certain(err)) {
-			delete(e.unsure, s)
-		}
-		moved := e.session == s
-		b.mu.Unlock()
-		if err == nil && no != nil && no.op != 1 {
-			err = b.fenced(ctx, s)
-		}
-		if err != nil || moved {
-			return moved, err
-		}
-		own = ticket{}
-	}
-	return false, fmt.Errorf("consullock: key %q did not hold still", e.key)
 }

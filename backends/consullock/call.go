@@ -14,19 +14,31 @@ import (
 	"github.com/go-dlm/dlm/driver"
 )
 
-// maxCalls is how many requests a backend has under way, but for those that wait
-// for a change. An agent allows 200 connections from one address by default.
-const maxCalls = 32
+// Limits on concurrent requests, blocking queries excluded. Each request occupies
+// a connection, and an agent accepts 200 per client address by default.
+const (
+	maxCalls    = 32
+	maxRenewals = 16
+)
 
-// call runs a request when there is room for it. A panic of the client is its
-// error.
+// call sends a request when fewer than maxCalls are in flight. A panic in the
+// client becomes its error.
 func (b *Backend) call(ctx context.Context, f func(context.Context) error) error {
+	return b.callLimited(ctx, b.slots, f)
+}
+
+// callRenewal is call for renewals, which must not queue behind other requests.
+func (b *Backend) callRenewal(ctx context.Context, f func(context.Context) error) error {
+	return b.callLimited(ctx, b.renewalSlots, f)
+}
+
+func (b *Backend) callLimited(ctx context.Context, slots chan struct{}, f func(context.Context) error) error {
 	select {
-	case b.slots <- struct{}{}:
+	case slots <- struct{}{}:
 	case <-ctx.Done():
 		return fmt.Errorf("%w: consullock: %w", driver.ErrNotApplied, ctx.Err())
 	}
-	defer func() { <-b.slots }()
+	defer func() { <-slots }()
 	return b.classify(ctx, guard(ctx, f))
 }
 
@@ -53,6 +65,11 @@ func (b *Backend) txn(ctx context.Context, ops []*api.KVTxnOp) (api.TxnResults, 
 	for i, op := range ops {
 		list[i] = &api.TxnOp{KV: op}
 	}
+	return b.commit(ctx, list)
+}
+
+// commit is txn for operations of any kind.
+func (b *Backend) commit(ctx context.Context, list api.TxnOps) (api.TxnResults, *refused, error) {
 	var resp api.TxnResponse
 	err := b.call(ctx, func(ctx context.Context) error {
 		// Other than the client's method this one tells the status.
@@ -133,7 +150,7 @@ func (b *Backend) readShared(ctx context.Context, key string) (state, error) {
 	case <-r.done:
 		return r.st, r.err
 	case <-ctx.Done():
-		return state{}, fmt.Errorf("consullock: no reply yet: %w", ctx.Err())
+		return state{}, fmt.Errorf("consullock: no response from Consul: %w", ctx.Err())
 	}
 }
 

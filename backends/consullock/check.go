@@ -17,14 +17,14 @@ const oldest = "1.10"
 
 // The names of what Check looks at.
 const (
-	checkAgent     = "agent"
-	checkVersion   = "version"
-	checkLeader    = "leader"
-	checkServers   = "servers"
-	checkAutopilot = "autopilot"
-	checkRights    = "rights"
-	checkSession   = "session"
-	checkDelay     = "lock-delay"
+	checkAgent   = "agent"
+	checkVersion = "version"
+	checkLeader  = "leader"
+	checkServers = "servers"
+	checkNode    = "node"
+	checkRights  = "rights"
+	checkSession = "session"
+	checkDelay   = "lock-delay"
 )
 
 // older compares two versions, such as 1.9 and 1.14.11.
@@ -47,8 +47,8 @@ func older(a, b string) bool {
 // checkPatience bounds each question.
 const checkPatience = 5 * time.Second
 
-// Check implements [driver.Checker]. It makes a session and a key that goes with
-// it, and ends it.
+// Check implements [driver.Checker]. It creates a session with one key and
+// destroys it. Like the first lock, that registers the node dlm-locks if it is missing.
 func (b *Backend) Check(ctx context.Context) ([]driver.Finding, error) {
 	if err := b.enter(ctx); err != nil {
 		return nil, err
@@ -68,8 +68,6 @@ type checkup struct {
 	b     *Backend
 	ctx   context.Context
 	found []driver.Finding
-	// server says that the agent is a server, so that sessions belong to it.
-	server bool
 }
 
 func (c *checkup) add(check string, s driver.Severity, detail, fix string) {
@@ -87,20 +85,19 @@ func (c *checkup) agent() bool {
 	info, err := c.b.self(ctx)
 	switch {
 	case is(err, ProblemPermission):
-		c.add(checkAgent, driver.SeverityOK, "the agent answers", "")
-		c.add(checkVersion, driver.SeverityUnknown, "the token may not ask the agent for its version",
-			`give the token agent_prefix "" { policy = "read" } to have it checked`)
+		c.add(checkAgent, driver.SeverityOK, "the agent is reachable", "")
+		c.add(checkVersion, driver.SeverityUnknown, "the token cannot read the agent's version",
+			`add agent_prefix "" { policy = "read" } to the token's policy`)
 		return true
 	case err != nil:
 		c.add(checkAgent, driver.SeverityCritical, err.Error(), fixOf(err))
 		return false
 	}
-	c.server = info.server
 	role := "a client agent"
 	if info.server {
 		role = "a server"
 	}
-	c.add(checkAgent, driver.SeverityOK, fmt.Sprintf("%s of datacenter %s, %s, answers", role, info.datacenter, info.node), "")
+	c.add(checkAgent, driver.SeverityOK, fmt.Sprintf("connected to %s, %s in datacenter %s", info.node, role, info.datacenter), "")
 	if older(info.version, oldest) {
 		c.add(checkVersion, driver.SeverityCritical, "runs Consul "+info.version, "upgrade to "+oldest+" or later")
 		return false
@@ -113,15 +110,15 @@ func (c *checkup) agent() bool {
 func fixOf(err error) string {
 	switch {
 	case is(err, ProblemToken):
-		return "use a token that the datacenter knows"
+		return "use a valid ACL token for this datacenter"
 	case is(err, ProblemTLS):
-		return "use https where the agent speaks TLS and http where it does not, and trust the authority of its certificate"
+		return "use consuls:// for an HTTPS port and consul:// for an HTTP port, and trust the agent's CA"
 	case is(err, ProblemNotConsul):
-		return "name the address of the agent's HTTP or HTTPS port, 8500 or 8501 by default"
+		return "use the agent's HTTP or HTTPS port, 8500 or 8501 by default"
 	case is(err, ProblemDatacenter):
-		return "name a datacenter that the agent's knows, or none"
+		return "correct the datacenter, or omit it to use the agent's"
 	}
-	return "see that the agent runs and can be reached from here"
+	return "check that the agent is running and reachable from this host"
 }
 
 // leader looks at the servers.
@@ -144,42 +141,29 @@ func (c *checkup) leader() {
 		c.add(checkLeader, driver.SeverityCritical, "the servers have no leader", "start a majority of the servers")
 		return
 	}
-	c.add(checkLeader, driver.SeverityOK, leader+" leads", "")
+	c.add(checkLeader, driver.SeverityOK, "the leader is "+leader, "")
 	switch n := len(peers); {
 	case n == 1:
-		c.add(checkServers, driver.SeverityWarning, "there is one server; while it is down there are no locks",
-			"run three servers or five")
+		c.add(checkServers, driver.SeverityWarning, "there is one server; locks are unavailable while it is down",
+			"run three or five servers")
 	case n%2 == 0:
 		c.add(checkServers, driver.SeverityWarning, fmt.Sprintf("there are %d servers, which survive no more failures than %d", n, n-1),
 			"run an odd number of servers")
 	default:
 		c.add(checkServers, driver.SeverityOK, fmt.Sprintf("there are %d servers", n), "")
 	}
-	if c.server && len(peers) > 1 {
-		c.autopilot()
-	}
 }
 
-// autopilot asks whether the sessions that are made through a server end with it.
-func (c *checkup) autopilot() {
-	const fix = "let clients use the agent of their own machine, or run: consul operator autopilot set-config -cleanup-dead-servers=false"
-	ctx, cancel := c.brief()
-	defer cancel()
-	var conf *api.AutopilotConfiguration
-	err := c.b.call(ctx, func(ctx context.Context) (err error) {
-		conf, err = c.b.client.Operator().AutopilotGetConfiguration((&api.QueryOptions{}).WithContext(ctx))
-		return err
-	})
-	switch {
-	case err != nil:
-		c.add(checkAutopilot, driver.SeverityUnknown, fmt.Sprintf("whether the death of this server ends its clients' locks: %v", err),
-			`give the token operator = "read" to have it checked; `+fix)
-	case conf.CleanupDeadServers:
-		c.add(checkAutopilot, driver.SeverityWarning,
-			"this agent is a server, and autopilot removes servers that have died: all locks that were taken through it are lost then", fix)
-	default:
-		c.add(checkAutopilot, driver.SeverityOK, "servers that have died keep their sessions", "")
+// node reports whether sessions outlive the agent that created them.
+func (c *checkup) node(s *session) {
+	if s.node == sessionNode {
+		c.add(checkNode, driver.SeverityOK, "sessions belong to node "+sessionNode+" and survive the loss of an agent", "")
+		return
 	}
+	c.add(checkNode, driver.SeverityWarning,
+		"the token cannot use node "+sessionNode+", so locks are lost when this agent leaves or is reaped; "+
+			"shared locks, permits and locks with a TTL above 60s can then be granted before their holder's deadline",
+		"add "+sessionNodeRules+" to the token's policy, then restart the clients")
 }
 
 // rights tries what locks need, without leaving anything.
@@ -210,24 +194,24 @@ func (c *checkup) rights() {
 	})
 	switch {
 	case err == nil && len(list) == 0:
-		err = problem(ProblemPermission, nil, "the token may not list what it writes; it needs %s", rules(b.opts.Prefix))
+		err = problem(ProblemPermission, nil, "the token cannot list the keys it writes; it needs %s", rules(b.opts.Prefix))
 		fallthrough
 	case err != nil:
 		c.add(checkRights, driver.SeverityCritical, err.Error(), "give the token a policy with "+rules(b.opts.Prefix))
 		return
 	}
-	c.add(checkRights, driver.SeverityOK, "the token may do what locks need", "")
+	c.add(checkRights, driver.SeverityOK, "the token has the required permissions", "")
 	c.add(checkSession, driver.SeverityOK, fmt.Sprintf(
-		"sessions have at least %v: Consul ends the locks of a process that died up to twice as long after it was last heard of",
+		"the minimum session TTL is %v; a dead process keeps its locks for up to twice its session TTL",
 		b.opts.MinSessionTTL), "")
-	c.delay()
+	c.node(s)
+	c.delay(s.lockDelay)
 }
 
-func (c *checkup) delay() {
-	switch d := c.b.opts.LockDelay; {
-	case d == 0:
-		c.add(checkDelay, driver.SeverityOK, "a lock whose session was ended can be taken at once; let resources check tokens", "")
-	default:
-		c.add(checkDelay, driver.SeverityOK, fmt.Sprintf("a lock whose session was ended stays free for %v", d), "")
+func (c *checkup) delay(d time.Duration) {
+	detail := "a lock can be acquired as soon as its holder's session ends"
+	if d > 0 {
+		detail = fmt.Sprintf("an exclusive lock stays blocked for at least %v after its holder's session ends", d)
 	}
+	c.add(checkDelay, driver.SeverityOK, detail, "")
 }

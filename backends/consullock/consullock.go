@@ -24,6 +24,8 @@ type Backend struct {
 	tasks  sync.WaitGroup
 	slots  chan struct{} // one for each request under way
 
+	renewalSlots chan struct{} // one for each renewal in flight
+
 	mu        sync.Mutex
 	ended     bool
 	looked    bool // the agent does for locks
@@ -51,18 +53,19 @@ type entry struct {
 	mode       driver.Mode
 	limit      int
 
-	manager string
-	name    string    // of its key in Consul
-	made    time.Time // when it was first asked for
-	ttl     time.Duration
-	asked   time.Time // when the last Acquire began
-	create  uint64    // ticket and token; 0 if it is not known to exist
-	mod     uint64    // index of the last change of its key
-	granted bool
-	first   bool // nothing stands in its way, but it has not been granted
-	claimed bool // it has the key that is delayed
-	release bool // it is being given up: a request to delete it may be on its way
-	session *session
+	manager   string
+	name      string    // of its key in Consul
+	made      time.Time // when it was first asked for
+	ttl       time.Duration
+	asked     time.Time // when the last Acquire began
+	create    uint64    // ticket and token; 0 if it is not known to exist
+	mod       uint64    // index of the last change of its key
+	granted   bool
+	first     bool // nothing stands in its way, but it has not been granted
+	claimed   bool // it has locked the delay key
+	claimSent bool // it may have locked the delay key
+	release   bool // it is being given up: a request to delete it may be on its way
+	session   *session
 	// unsure are the sessions in whose name a request that was not answered may
 	// still make the ticket or, if that is known to exist, put it on that session;
 	// with the index of the fence that the request names at most.
@@ -89,7 +92,7 @@ func New(client *api.Client, opts *Options) (*Backend, error) {
 	}
 	b := &Backend{
 		client: client, opts: o, free: func() {},
-		slots: make(chan struct{}, maxCalls),
+		slots: make(chan struct{}, maxCalls), renewalSlots: make(chan struct{}, maxRenewals),
 		locks: make(map[string]*lock), sessions: make(map[time.Duration]*session), byID: make(map[string]*session),
 		making: make(map[time.Duration]*making), listeners: make(map[string]*listener),
 		readings: make(map[string]*reading),
@@ -174,7 +177,7 @@ func (b *Backend) add(e *entry) *entry {
 func (b *Backend) found(e *entry, t *ticket) {
 	if e.create != t.create {
 		e.name, e.create, e.mod = t.name, t.create, 0
-		e.granted, e.first, e.claimed = false, false, false
+		e.granted, e.first, e.claimed, e.claimSent = false, false, false, false
 	}
 	if t.mod >= e.mod {
 		e.mod = t.mod

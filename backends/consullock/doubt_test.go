@@ -103,6 +103,7 @@ func TestSessionEndsDuringMoveOfWaiter(t *testing.T) {
 		withdrawal := make(chan struct{})
 		f.next(&fault{what: "delete dlm/k/wait/w", hold: withdrawal})
 		f.destroy(session)
+		time.Sleep(defaultWaiterTTL / 4) // the next renewal finds it gone
 		synctest.Wait()
 		lease := hold(t, b, "k", "w", longTTL)
 		close(withdrawal)

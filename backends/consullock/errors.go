@@ -7,9 +7,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"strings"
+	"syscall"
 
 	"github.com/hashicorp/consul/api"
 
@@ -43,6 +45,8 @@ const (
 	ProblemBusy Problem = "too many requests"
 	// ProblemForeign: a key under the prefix holds something else than a lock.
 	ProblemForeign Problem = "foreign key"
+	// ProblemFormat: a lock has a record in a format that this version cannot read.
+	ProblemFormat Problem = "unknown record format"
 )
 
 // ServerError says that a call failed because of the server's state or set-up.
@@ -100,8 +104,11 @@ var refusals = []struct {
 	{"No path to datacenter", false, ProblemDatacenter},
 	{"Invalid Session TTL", false, ProblemSession},
 	{"No cluster leader", true, ProblemNoLeader},
+	{"rate limit exceeded", true, ProblemBusy},
 	{"HTTP request to an HTTPS server", false, ProblemTLS},
 }
+
+const connectionLimitHint = "this host may be over the agent's limits.http_max_conns_per_client, 200 by default"
 
 // lockDelayed is what a server says of a lock whose last holder's session was
 // ended a short time ago.
@@ -114,7 +121,7 @@ func (b *Backend) classify(ctx context.Context, err error) error {
 		return nil
 	}
 	if end := ctx.Err(); end != nil {
-		return fmt.Errorf("consullock: no reply yet: %w", end)
+		return fmt.Errorf("consullock: no response from Consul: %w", end)
 	}
 	text := err.Error()
 	for _, r := range refusals {
@@ -141,11 +148,11 @@ func (b *Backend) classify(ctx context.Context, err error) error {
 func byStatus(err api.StatusError) error {
 	switch {
 	case err.Code == http.StatusTooManyRequests:
-		return passing(ProblemBusy, err)
+		return fmt.Errorf("%w: %w", driver.ErrNotApplied, &ServerError{Problem: ProblemBusy, Detail: connectionLimitHint, Err: err})
 	case err.Code == http.StatusForbidden, err.Code == http.StatusUnauthorized:
 		return problem(ProblemToken, err, "")
 	case err.Code == http.StatusNotFound, err.Code == http.StatusMethodNotAllowed, err.Code >= 300 && err.Code < 400:
-		return problem(ProblemNotConsul, err, "it does not know the API")
+		return problem(ProblemNotConsul, err, "the server has no Consul HTTP API")
 	case err.Code >= 400 && err.Code < 500:
 		return fmt.Errorf("%w: consullock: %w", driver.ErrInvalid, err)
 	}
@@ -178,7 +185,18 @@ func (b *Backend) byTransport(err error) error {
 	case strings.Contains(text, "malformed HTTP"), syntaxError(err):
 		return problem(ProblemNotConsul, err, "")
 	}
+	if closedByPeer(err) {
+		return &driver.UnreachableError{Err: fmt.Errorf("consullock: %w (if the agent is running, %s)", err, connectionLimitHint)}
+	}
 	return fmt.Errorf("consullock: %w", err)
+}
+
+// closedByPeer reports whether the agent closed the connection. At its connection
+// limit it does so without reading the request, and the 429 response is often lost.
+// net/http does not export its errors for a connection that closes before use.
+func closedByPeer(err error) bool {
+	return errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) ||
+		strings.Contains(err.Error(), "server closed idle connection") || strings.Contains(err.Error(), "readLoopPeekFailLocked")
 }
 
 // syntaxError says whether an answer was no JSON, rather than cut short.

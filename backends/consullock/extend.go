@@ -10,9 +10,9 @@ import (
 	"github.com/go-dlm/dlm/driver"
 )
 
-// maxReads bounds what is put into one transaction. A server allows 128
-// operations.
-const maxReads = 100
+// maxReads is the most operations that every supported version accepts in one
+// transaction.
+const maxReads = 64
 
 // Extend implements [driver.Backend]. It renews the sessions that the grants
 // belong to, and asks whether their keys are still there.
@@ -62,7 +62,7 @@ func (b *Backend) extend(ctx context.Context, batch []driver.Renewal, start time
 	}
 	b.mu.Unlock()
 	var kvs map[string]*api.KVPair
-	err := b.call(ctx, func(ctx context.Context) error {
+	err := b.callRenewal(ctx, func(ctx context.Context) error {
 		ok, resp, _, err := b.client.Txn().Txn(ops, consistent(ctx))
 		if err != nil {
 			return err
@@ -125,8 +125,9 @@ func (b *Backend) extendOne(ctx context.Context, l *driver.Lease, name string, k
 	case int64(e.create) != l.Token:
 		return &driver.LostError{Key: l.Key, Token: l.Token, Reason: driver.ReasonSession}
 	case e.session == nil:
-		return fmt.Errorf("consullock: the session of key %q has ended, while it was put on another one", l.Key)
+		return fmt.Errorf("consullock: the session of key %q ended while the key was moving to another session", l.Key)
 	}
+	nudge(e.session.granted)
 	l.Age = e.session.lacks(start, l.TTL)
 	return nil
 }

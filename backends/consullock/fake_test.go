@@ -56,7 +56,13 @@ func newFake(t *testing.T) (*fake, *Backend) {
 
 func (f *fake) open(t *testing.T) *Backend {
 	t.Helper()
-	client, err := api.NewClient(&api.Config{Address: "consul", HttpClient: &http.Client{Transport: roundTripper(f.serve)}})
+	return openOver(t, f.serve)
+}
+
+// openOver returns a backend that sends its requests to serve.
+func openOver(t *testing.T, serve roundTripper) *Backend {
+	t.Helper()
+	client, err := api.NewClient(&api.Config{Address: "consul", HttpClient: &http.Client{Transport: serve}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -81,8 +87,9 @@ func (f *fake) tickets(t *testing.T, key string) []ticket {
 	return st.list
 }
 
-// destroy ends a session by hand.
+// destroy destroys a session, once the backend has had time to watch it.
 func (f *fake) destroy(id string) {
+	time.Sleep(sessionWatchDelay)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.end(id)
@@ -214,6 +221,8 @@ func (f *fake) answer(r *http.Request, ops api.TxnOps) *http.Response {
 		if len(kvs) == 0 {
 			status = http.StatusNotFound
 		}
+	case len(ops) > 64: // the limit of Consul 1.10 to 1.13
+		status, out = http.StatusRequestEntityTooLarge, "Transaction contains too many operations"
 	case path == "txn":
 		status, out = f.txn(ops)
 	case path == "agent/self":

@@ -24,6 +24,9 @@ func (b *Backend) Inspect(ctx context.Context, key string) (driver.KeyInfo, erro
 		return driver.KeyInfo{}, err
 	}
 	st, err := b.read(ctx, key)
+	if err == nil {
+		err = checkFormat(st.list)
+	}
 	if err != nil {
 		return driver.KeyInfo{}, err
 	}
@@ -124,18 +127,22 @@ func (b *Backend) describeAll(ctx context.Context, keys []string) ([]driver.KeyI
 	for _, key := range keys {
 		// A foreign key among those of a lock is none of this one's business.
 		st, err := parseState(lockBase(b.opts.Prefix, key), groups[escape(key)])
-		if err == nil && len(st.list) > 0 {
-			found = append(found, describe(key, st.list))
+		if err != nil || len(st.list) == 0 {
+			continue
 		}
+		if err := checkFormat(st.list); err != nil {
+			return nil, err
+		}
+		found = append(found, describe(key, st.list))
 	}
 	return found, nil
 }
 
 func refusedRead(resp *api.TxnResponse) error {
 	if len(resp.Errors) > 0 {
-		return fmt.Errorf("the server says: %s", resp.Errors[0].What)
+		return fmt.Errorf("the server rejected a read: %s", resp.Errors[0].What)
 	}
-	return errors.New("the server refused a question and gave no reason")
+	return errors.New("the server rejected a read without a reason")
 }
 
 // ForceRelease implements [driver.Forcer].
@@ -144,6 +151,9 @@ func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) ([]
 		return nil, err
 	}
 	st, err := b.read(ctx, key)
+	if err == nil {
+		err = checkFormat(st.list)
+	}
 	if err != nil {
 		return nil, err
 	}

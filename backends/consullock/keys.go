@@ -43,6 +43,7 @@ const (
 
 	formatVersion = 1
 	versionBits   = 4
+	versionMask   = 1<<versionBits - 1
 	sharedBit     = 1 << versionBits
 	limitShift    = 8
 )
@@ -121,6 +122,9 @@ type ticket struct {
 	mod     uint64
 	session string
 	value   string
+	// unknown marks a record in a format that this version cannot read. Its limit is
+	// zero, so no ticket behind it holds the lock.
+	unknown bool
 }
 
 // state is what there is of a lock.
@@ -134,39 +138,60 @@ type state struct {
 	index uint64
 }
 
-// parseState reads the keys of a lock, in any order. What is no ticket is passed
-// over, but for one key that stands in the way.
+// parseState reads the keys of a lock, in any order. A key that has neither a
+// session nor a later format version is no record. It is ignored, unless it
+// occupies the name of the first ticket.
 func parseState(base string, kvs []*api.KVPair) (state, error) {
 	s := state{list: make([]ticket, 0, len(kvs)+1)}
 	for _, kv := range kvs {
-		rest, ok := strings.CutPrefix(kv.Key, base)
-		if !ok {
-			continue
-		}
-		t := ticket{name: kv.Key, create: kv.CreateIndex, mod: kv.ModifyIndex, session: kv.Session, value: string(kv.Value)}
-		limit := kv.Flags >> limitShift
-		fits := kv.Session != "" && kv.Flags&(1<<versionBits-1) == formatVersion && limit >= 1 && limit <= 1<<31 &&
-			kv.Flags == flagsOf(driver.Mode(kv.Flags>>versionBits&1), int(limit))
-		t.mode, t.limit = driver.Mode(kv.Flags>>versionBits&1), int(limit)
-		switch owner, waits := strings.CutPrefix(rest, waitSection); {
-		case rest == queueName:
+		name, ok := strings.CutPrefix(kv.Key, base)
+		switch {
+		case !ok || name == delayName:
+		case name == queueName:
 			s.queue = kv.ModifyIndex
-		case rest == lockName:
-			s.lock = kv.ModifyIndex
-			v, err := parseValue(t.value)
-			if !fits || err != nil {
-				return s, problem(ProblemForeign, nil, "key %q is none of a lock", kv.Key)
+		case kv.Session != "" || kv.Flags&versionMask > formatVersion:
+			s.list = append(s.list, parseTicket(name, kv))
+			if name == lockName {
+				s.lock = kv.ModifyIndex
 			}
-			t.owner = v.owner
-			s.list = append(s.list, t)
-		case waits && fits:
-			if t.owner, ok = unescape(owner); ok {
-				s.list = append(s.list, t)
-			}
+		case name == lockName:
+			return s, problem(ProblemForeign, nil, "key %q is not a dlm record; delete it or use another prefix", kv.Key)
 		}
 	}
 	slices.SortFunc(s.list, func(a, b ticket) int { return cmp.Compare(a.create, b.create) })
 	return s, nil
+}
+
+// parseTicket reads a record, whose name is relative to the lock's base.
+func parseTicket(name string, kv *api.KVPair) ticket {
+	t := ticket{name: kv.Key, create: kv.CreateIndex, mod: kv.ModifyIndex, session: kv.Session, value: string(kv.Value)}
+	mode, limit := driver.Mode(kv.Flags>>versionBits&1), kv.Flags>>limitShift
+	owner, ok := parseOwner(name, t.value)
+	if !ok || limit < 1 || limit > 1<<31 || kv.Flags != flagsOf(mode, int(limit)) {
+		t.unknown = true
+		return t
+	}
+	t.owner, t.mode, t.limit = owner, mode, int(limit)
+	return t
+}
+
+func parseOwner(name, text string) (string, bool) {
+	if owner, ok := strings.CutPrefix(name, waitSection); ok {
+		return unescape(owner)
+	}
+	v, err := parseValue(text)
+	return v.owner, name == lockName && err == nil
+}
+
+// checkFormat returns an error if list has a record in an unknown format.
+func checkFormat(list []ticket) error {
+	for i := range list {
+		if list[i].unknown {
+			return problem(ProblemFormat, nil,
+				"key %q is not in format %d; upgrade dlm, or use another prefix if another program wrote it", list[i].name, formatVersion)
+		}
+	}
+	return nil
 }
 
 // find returns the place of an owner's ticket in a list, or -1.

@@ -66,13 +66,13 @@ func pair(name string, create uint64, mode driver.Mode, limit int) *api.KVPair {
 
 func TestParseState(t *testing.T) {
 	t.Parallel()
-	dead, strange := pair("p/k/wait/dead", 1, 0, 1), pair("p/k/wait/strange", 1, 0, 1)
-	dead.Session, strange.Flags = "", 7
+	dead := pair("p/k/wait/dead", 1, 0, 1)
+	dead.Session = ""
 	st, err := parseState("p/k/", []*api.KVPair{
 		pair("p/k/wait/b", 9, driver.Exclusive, 1), pair("p/k/wait/a", 8, driver.Shared, 1), pair("p/k/lock", 7, driver.Exclusive, 1),
 		{Key: "p/k/queue", ModifyIndex: 11},
 		{Key: "p/k/other"},
-		pair("p/k/wait/=zz", 1, 0, 1), dead, strange,
+		dead,
 		pair("p/kk/lock", 1, 0, 1),
 	})
 	if err != nil || st.lock != 107 || st.queue != 11 || len(st.list) != 3 {
@@ -84,7 +84,7 @@ func TestParseState(t *testing.T) {
 		}
 	}
 	foreign := pair("p/k/lock", 1, 0, 1)
-	foreign.Value = []byte("x")
+	foreign.Value, foreign.Session = []byte("x"), ""
 	if _, err := parseState("p/k/", []*api.KVPair{foreign}); !is(err, ProblemForeign) {
 		t.Errorf("a foreign lock: %v", err)
 	}

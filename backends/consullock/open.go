@@ -32,8 +32,8 @@ func Open(cfg *Config, opts *Options) (*Backend, error) {
 	transport := &http.Transport{
 		DialContext:         dial,
 		TLSHandshakeTimeout: dialPatience,
-		MaxIdleConnsPerHost: maxCalls + maxWatched,
-		IdleConnTimeout:     90 * time.Second,
+		MaxIdleConnsPerHost: maxCalls + maxRenewals,
+		IdleConnTimeout:     idleConnTimeout,
 	}
 	scheme := "http"
 	if cfg.TLS != nil {
@@ -70,6 +70,10 @@ func OpenLockManager(cfg *Config, lockConfig *dlm.LockConfig, opts *Options) (*d
 }
 
 const dialPatience = 3 * time.Second
+
+// idleConnTimeout is short because all processes of a host share the agent's
+// connection limit. A backend that only waits keeps just its blocking query open.
+const idleConnTimeout = time.Second
 
 // inTurn sends requests to one of several agents: to the same as long as it
 // answers. What was not sent goes to the next at once, and what may have been is

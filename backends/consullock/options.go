@@ -33,15 +33,14 @@ type Options struct {
 	// MinSessionTTL. Defaults to 30s, so that locks with TTLs up to that never move to
 	// another session when they are granted.
 	WaiterTTL time.Duration
-	// LockDelay is how long a lock stays free after the session of its holder has
-	// ended, by its TTL or by hand, for writes of that holder that come late. All
-	// clients that are to exclude each other should use the same. It holds for locks
-	// that one holds for himself, not for shared ones and permits, and costs a
-	// waiter that gets the lock one more request. It must be at most 60s.
+	// LockDelay is how long a lock cannot be acquired after its holder's session has
+	// expired or was destroyed. All clients of a prefix should use the same value. It
+	// applies to exclusive locks, not to shared locks or permits, and adds one write
+	// to each acquisition. It must be at most 60s.
 	//
-	// Defaults to 0: no delay. Consul waits for a whole TTL after a holder's own
-	// deadline anyway, unless somebody ends the session by hand, and resources that
-	// check tokens need none.
+	// Defaults to 0, because Consul expires a session a whole TTL after the holder's
+	// deadline. If the ACL token cannot use the node dlm-locks, the delay is raised to
+	// the session's TTL; see the package documentation.
 	LockDelay time.Duration
 }
 

@@ -30,7 +30,7 @@ func (b *Backend) delete(ctx context.Context, lease *driver.Lease) error {
 	if e != nil && int64(e.create) == lease.Token {
 		own = ticket{name: e.name, mod: e.mod}
 		e.release = true
-		claimed, unsure = e.claimed, len(e.unsure) > 0
+		claimed, unsure = e.claimSent, len(e.unsure) > 0
 	}
 	b.mu.Unlock()
 	if unsure {
@@ -50,7 +50,7 @@ func (b *Backend) delete(ctx context.Context, lease *driver.Lease) error {
 				return lostError(lease, len(st.list) > 0)
 			}
 			own = st.list[i]
-			claimed = b.opts.LockDelay > 0 && i == 0 && own.limit == 1 && own.mode == driver.Exclusive
+			claimed = i == 0 && own.limit == 1 && own.mode == driver.Exclusive
 		}
 		ops := []*api.KVTxnOp{
 			{Verb: api.KVCheckIndex, Key: own.name, Index: own.mod},
@@ -75,7 +75,7 @@ func (b *Backend) delete(ctx context.Context, lease *driver.Lease) error {
 		// It is on another session, or gone.
 		own = ticket{}
 	}
-	return fmt.Errorf("%w: consullock: key %q did not hold still", driver.ErrNotApplied, lease.Key)
+	return fmt.Errorf("%w: consullock: key %q kept changing during the request", driver.ErrNotApplied, lease.Key)
 }
 
 // gone takes note that a ticket has been deleted, and that the next may hold the
@@ -165,5 +165,5 @@ func (b *Backend) withdraw(ctx context.Context, lease driver.Lease) error {
 			return err
 		}
 	}
-	return fmt.Errorf("consullock: key %q did not hold still", lease.Key)
+	return fmt.Errorf("consullock: key %q kept changing during the request", lease.Key)
 }

@@ -26,6 +26,10 @@ type session struct {
 	name  string        // of its own key
 	fence uint64        // the index of that key
 
+	node      string // sessionNode, or empty for the agent's node
+	lockDelay time.Duration
+	granted   chan struct{} // wakes watchSession; has room for one
+
 	sent    time.Time     // when the last renewal that was answered was sent
 	wake    chan struct{} // of the goroutine that renews it; has room for one
 	ctx     context.Context
@@ -41,7 +45,9 @@ const (
 	// idleLeast is how long a session is kept that nobody uses.
 	idleLeast = time.Minute
 	// sessionWait is how long a question for the end of a session waits.
-	sessionWait = 30 * time.Second
+	sessionWait = 10 * time.Second
+	// sessionWatchDelay is how long a lock is held before its session is watched.
+	sessionWatchDelay = 100 * time.Millisecond
 )
 
 // age is how long ago the session was surely alive. A machine that was suspended
@@ -136,28 +142,14 @@ func (b *Backend) newSession(ctx context.Context, class time.Duration) (*session
 		return nil, sure(err)
 	}
 	s := &session{class: class, sent: time.Now(), wake: make(chan struct{}, 1), entries: make(map[*entry]struct{})}
-	s.idle = s.sent
-	err := b.call(ctx, func(ctx context.Context) error {
-		// The client's method would leave out a delay of zero, and then it is 15s.
-		in := map[string]any{
-			"Name": "dlm", "TTL": class.String(), "Behavior": api.SessionBehaviorDelete,
-			"LockDelay": b.opts.LockDelay.String(), "NodeChecks": []string{},
-		}
-		var out struct{ ID string }
-		_, err := b.client.Raw().Write("/v1/session/create", in, &out, (&api.WriteOptions{}).WithContext(ctx))
-		s.id = out.ID
-		return err
-	})
-	if err != nil {
+	s.idle, s.granted = s.sent, make(chan struct{}, 1)
+	if err := b.createSession(ctx, s); err != nil {
 		return nil, sure(err)
-	}
-	if s.id == "" {
-		return nil, problem(ProblemNotConsul, nil, "it made a session without an ID")
 	}
 	s.name = b.opts.Prefix + sessionSection + s.id
 	results, no, err := b.txn(ctx, []*api.KVTxnOp{{Verb: api.KVLock, Key: s.name, Session: s.id, Value: []byte("1")}})
 	if err == nil && no != nil {
-		err = fmt.Errorf("consullock: the session's key: %s", no.says)
+		err = fmt.Errorf("consullock: creating the session key: %s", no.says)
 	}
 	if err == nil && (len(results) != 1 || results[0].KV == nil) {
 		err = b.hidden()
@@ -178,7 +170,7 @@ func sure(err error) error {
 	if certain(err) {
 		return err
 	}
-	return fmt.Errorf("%w: making a session: %w", driver.ErrNotApplied, err)
+	return fmt.Errorf("%w: creating a session: %w", driver.ErrNotApplied, err)
 }
 
 // destroy ends a session that is not needed any more, if the server can be
@@ -235,7 +227,7 @@ func (b *Backend) keep(s *session) {
 func (b *Backend) renew(ctx context.Context, s *session) error {
 	sent := time.Now()
 	gone := false
-	err := b.call(ctx, func(ctx context.Context) error {
+	err := b.callRenewal(ctx, func(ctx context.Context) error {
 		entry, _, err := b.client.Session().Renew(s.id, (&api.WriteOptions{}).WithContext(ctx))
 		if err != nil || entry != nil {
 			return err
@@ -276,39 +268,6 @@ func (b *Backend) fresh(ctx context.Context, s *session) {
 		defer cancel()
 	}
 	_ = b.renew(ctx, s)
-}
-
-// watchSession waits for the end of a session.
-func (b *Backend) watchSession(s *session) {
-	var index uint64
-	for failures := 0; s.ctx.Err() == nil; {
-		ctx, cancel := context.WithTimeout(s.ctx, sessionWait+sessionWait/16+3*time.Second)
-		var entry *api.SessionEntry
-		var meta *api.QueryMeta
-		err := guard(ctx, func(ctx context.Context) (err error) {
-			entry, meta, err = b.client.Session().Info(s.id, (&api.QueryOptions{WaitIndex: index, WaitTime: sessionWait}).WithContext(ctx))
-			return err
-		})
-		cancel()
-		switch {
-		case err != nil:
-			failures++
-			sleep(s.ctx, backoff(failures))
-			continue
-		case entry == nil:
-			// It may be a new leader that does not know the session yet.
-			ctx, cancel := context.WithTimeout(s.ctx, sessionPatience)
-			_ = b.renew(ctx, s) // or it is asked again
-			cancel()
-			sleep(s.ctx, backoff(1))
-		}
-		failures = 0
-		if meta.LastIndex < index {
-			index = 0
-		} else {
-			index = meta.LastIndex
-		}
-	}
 }
 
 // backoff is how long to wait after some failures in a row.
@@ -481,7 +440,7 @@ func (b *Backend) self(ctx context.Context) (agentInfo, error) {
 			return err
 		}
 		if err == nil && out.Config.Version == "" {
-			return problem(ProblemNotConsul, nil, "it does not say its version")
+			return problem(ProblemNotConsul, nil, "the response has no version")
 		}
 		return err
 	})

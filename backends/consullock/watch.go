@@ -127,7 +127,7 @@ func (b *Backend) waitersOf(l *lock) []*entry {
 // is none that holds the lock. The mutex is held.
 func (l *lock) placeBehind(req *driver.Request) *driver.HeldError {
 	if l.stop == nil || time.Since(l.heard) > watchWait+watchGrace || len(l.list) == 0 || l.list[0].limit != req.Limit ||
-		find(l.list, req.Owner) >= 0 {
+		find(l.list, req.Owner) >= 0 || checkFormat(l.list) != nil {
 		return nil
 	}
 	list := append(slices.Clip(l.list), ticket{owner: req.Owner, mode: req.Mode, limit: req.Limit})
@@ -293,12 +293,13 @@ func (b *Backend) grant(e *entry) {
 	if l == nil {
 		return
 	}
-	if !good(e.session, e.ttl) || b.delays(e) {
+	if !good(e.session, e.ttl) || e.delayed() {
 		e.first = true
 		b.wake(e)
 		return
 	}
 	e.granted = true
+	nudge(e.session.granted)
 	l.tell(driver.Event{Kind: driver.EventGrant, Ticket: int64(e.create), Lease: b.leaseOf(e, e.ttl, e.asked)})
 }
 

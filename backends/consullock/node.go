@@ -1,0 +1,78 @@
+package consullock
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/hashicorp/consul/api"
+)
+
+// Consul invalidates a session as soon as its node leaves the catalog, whatever
+// its TTL. An agent's node does that when the agent shuts down or is reaped, which
+// is also when the holder cannot be notified. Sessions therefore belong to a node
+// that has no agent and no health check: Consul never removes such a node.
+const (
+	sessionNode        = "dlm-locks"
+	sessionNodeAddress = sessionNode + ".invalid"
+	// sessionNodeRules are the ACL rules to register and use the node.
+	sessionNodeRules = `node "` + sessionNode + `" { policy = "write" } and session "` + sessionNode + `" { policy = "write" }`
+)
+
+// createSession creates s in Consul, on sessionNode if the token permits that.
+// Otherwise it uses the agent's node, with a lock-delay that covers as much of a
+// holder's lease as Consul allows.
+func (b *Backend) createSession(ctx context.Context, s *session) error {
+	s.node, s.lockDelay = sessionNode, b.opts.LockDelay
+	err := b.requestSession(ctx, s)
+	if err != nil && strings.Contains(err.Error(), "Missing node registration") {
+		if err = b.registerNode(ctx); err == nil {
+			err = b.requestSession(ctx, s)
+		}
+	}
+	if !is(err, ProblemPermission) {
+		return err
+	}
+	s.node, s.lockDelay = "", max(b.opts.LockDelay, min(s.class, maxLockDelay))
+	return b.requestSession(ctx, s)
+}
+
+// sessionRequest replaces api.SessionEntry, for which the client omits a zero
+// lock-delay. The server would then use 15s.
+type sessionRequest struct {
+	Name, TTL, Behavior, LockDelay string
+	Node                           string `json:",omitempty"`
+	NodeChecks                     []string
+}
+
+// requestSession sends one request to create s, and sets its ID.
+func (b *Backend) requestSession(ctx context.Context, s *session) error {
+	in := sessionRequest{
+		Name: "dlm", TTL: s.class.String(), Behavior: api.SessionBehaviorDelete,
+		LockDelay: s.lockDelay.String(), Node: s.node, NodeChecks: []string{},
+	}
+	var out struct{ ID string }
+	err := b.call(ctx, func(ctx context.Context) error {
+		_, err := b.client.Raw().Write("/v1/session/create", in, &out, (&api.WriteOptions{}).WithContext(ctx))
+		return err
+	})
+	if err == nil && out.ID == "" {
+		return problem(ProblemNotConsul, nil, "the server created a session without an ID")
+	}
+	s.id = out.ID
+	return err
+}
+
+// registerNode adds sessionNode to the catalog. It is idempotent. It uses a
+// transaction because /v1/catalog/register ignores the client's datacenter.
+func (b *Backend) registerNode(ctx context.Context) error {
+	node := api.Node{
+		Node: sessionNode, Address: sessionNodeAddress,
+		Meta: map[string]string{"description": "Owns the sessions of dlm. Deregistering it releases all locks."},
+	}
+	_, no, err := b.commit(ctx, api.TxnOps{{Node: &api.NodeTxnOp{Verb: api.NodeSet, Node: node}}})
+	if no != nil {
+		return fmt.Errorf("consullock: registering node %s: %s", sessionNode, no.says)
+	}
+	return err
+}
