@@ -96,7 +96,7 @@ const (
 
 // startConsul starts a server with the bounds for sessions that it has by default.
 func startConsul(tb servers.TB) map[string][]server {
-	c := servers.StartConsul(tb, &servers.ConsulConfig{DefaultSessions: true, HCL: consulKeep})
+	c := servers.StartConsul(tb, &servers.ConsulConfig{DefaultSessions: true, Sync: true, HCL: consulKeep})
 	return map[string][]server{"": {{addr: c.Addr(), pid: c.Pid()}}}
 }
 

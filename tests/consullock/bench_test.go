@@ -17,7 +17,7 @@ import (
 // lock and with one for all.
 func BenchmarkPair(b *testing.B) {
 	for _, n := range []int{1, 3} {
-		list := servers.StartConsulCluster(b, n, nil)
+		list := servers.StartConsulCluster(b, n, &servers.ConsulConfig{Sync: true})
 		b.Run(fmt.Sprintf("dlm/%d", n), func(b *testing.B) {
 			m, err := consullock.OpenLockManager(config(list, nil), nil, &consullock.Options{Prefix: newPrefix()})
 			if err != nil {

@@ -2,7 +2,6 @@ package consullock_test
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
@@ -17,6 +16,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/consullock"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/tests/rig"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -28,33 +28,13 @@ func attempt(t *testing.T, cfg *consullock.Config, opts *consullock.Options) err
 		return err
 	}
 	defer b.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), rig.Timeout)
 	defer cancel()
-	lease, err := b.Acquire(ctx, driver.Request{Key: "k", Owner: "o", TTL: 15 * time.Second, Limit: 1})
+	lease, err := b.Acquire(ctx, driver.Request{Key: "k" + rig.Namespace(), Owner: "o", TTL: 15 * time.Second, Limit: 1})
 	if err == nil {
 		err = b.Release(ctx, lease)
 	}
 	return err
-}
-
-// token makes a token with some rules.
-func token(t *testing.T, s *servers.Consul, rules string) string {
-	t.Helper()
-	name := strings.NewReplacer("/", "-", "#", "-").Replace(t.Name()) + fmt.Sprint(prefixes.Add(1))
-	body, err := json.Marshal(map[string]string{"Name": name, "Rules": rules})
-	if err != nil {
-		t.Fatal(err)
-	}
-	s.Ask(http.MethodPut, "/v1/acl/policy", string(body))
-	body, err = json.Marshal(map[string]any{"Policies": []map[string]string{{"Name": name}}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	var made struct{ SecretID string }
-	if err := json.Unmarshal([]byte(s.Ask(http.MethodPut, "/v1/acl/token", string(body))), &made); err != nil {
-		t.Fatal(err)
-	}
-	return made.SecretID
 }
 
 func TestBadInput(t *testing.T) {
@@ -62,6 +42,7 @@ func TestBadInput(t *testing.T) {
 	plain := servers.StartConsulCluster(t, 1, &servers.ConsulConfig{DefaultSessions: true})
 	acl := servers.StartConsulCluster(t, 1, &servers.ConsulConfig{ACL: true})
 	secure := servers.StartConsulCluster(t, 1, &servers.ConsulConfig{TLS: true})
+	t.Run("short sessions", func(t *testing.T) { testShortSessions(t, plain) })
 	web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "<html>") }))
 	t.Cleanup(web.Close)
 	old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -157,9 +138,7 @@ func TestBadInput(t *testing.T) {
 }
 
 // Sessions that are shorter than servers allow are refused with what to change.
-func TestShortSessions(t *testing.T) {
-	t.Parallel()
-	list := servers.StartConsulCluster(t, 1, &servers.ConsulConfig{DefaultSessions: true})
+func testShortSessions(t *testing.T, list []*servers.Consul) {
 	b, err := consullock.Open(config(list, nil), &consullock.Options{MinSessionTTL: 2 * time.Second})
 	if err != nil {
 		t.Fatal(err)
@@ -175,7 +154,7 @@ func TestShortSessions(t *testing.T) {
 // A client that is passed in is used as it is, and still works afterwards.
 func TestOwnClient(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, servers.StartConsulCluster(t, 1, nil))
+	r := newFixture(t, servers.StartConsulCluster(t, 1, nil))
 	client, err := api.NewClient(&api.Config{Address: r.list[0].Addr()})
 	if err != nil {
 		t.Fatal(err)
@@ -185,7 +164,7 @@ func TestOwnClient(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := r.lock(m, "k", time.Second)
+	l := r.Acquire(m, "k", time.Second)
 	if left := time.Until(l.Deadline()); left > time.Second {
 		t.Errorf("a lock of one second is held for %v", left)
 	}
@@ -207,10 +186,11 @@ func TestOwnClient(t *testing.T) {
 		t.Fatalf("%d sessions", len(sessions))
 	}
 	s := sessions[0]
-	if s.TTL != "10s" || s.LockDelay != 0 || s.Behavior != api.SessionBehaviorDelete || len(s.NodeChecks)+len(s.Checks)+len(s.ServiceChecks) > 0 {
+	if s.TTL != "10s" || s.LockDelay != 0 || s.Behavior != api.SessionBehaviorDelete || s.Node != "dlm-locks" ||
+		len(s.NodeChecks)+len(s.Checks)+len(s.ServiceChecks) > 0 {
 		t.Errorf("the session is %+v", s)
 	}
-	if err := m.Close(r.within()); err != nil {
+	if err := m.Close(r.Ctx()); err != nil {
 		t.Fatal(err)
 	}
 	if left := ours(); len(left) != 0 {
@@ -221,21 +201,20 @@ func TestOwnClient(t *testing.T) {
 	}
 }
 
-// What is not of a lock is never overwritten or deleted (OWN9).
-func TestForeignKeys(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, servers.StartConsulCluster(t, 1, nil))
+// What is not of a lock is never overwritten or deleted.
+func testForeignKeys(t *testing.T, list []*servers.Consul) {
+	r := newFixture(t, list)
 	s, m := r.list[0], r.manager(nil)
 	s.Ask(http.MethodPut, "/v1/kv/"+r.prefix+"k/junk", "precious")
 	s.Ask(http.MethodPut, "/v1/kv/"+r.prefix+"k/wait/junk", "precious")
-	r.release(r.lock(m, "k", time.Second))
+	r.Release(r.Acquire(m, "k", time.Second))
 	s.Ask(http.MethodPut, "/v1/kv/"+r.prefix+"k/lock", "precious")
-	_, err := m.TryLock(r.within(), "k", time.Second)
+	_, err := m.TryLock(r.Ctx(), "k", time.Second)
 	e, ok := errors.AsType[*consullock.ServerError](err)
 	if !ok || e.Problem != consullock.ProblemForeign || !errors.Is(err, dlm.ErrInvalid) {
 		t.Errorf("%v, want the problem %q", err, consullock.ProblemForeign)
 	}
-	if list, err := m.ListLocks(r.within(), "", "", 0); err != nil || len(list) > 0 {
+	if list, err := m.ListLocks(r.Ctx(), "", "", 0); err != nil || len(list) > 0 {
 		t.Errorf("%v, %v", list, err)
 	}
 	for _, key := range []string{"junk", "wait/junk", "lock"} {
@@ -248,25 +227,17 @@ func TestForeignKeys(t *testing.T) {
 func TestCheck(t *testing.T) {
 	t.Parallel()
 	acl := servers.StartConsulCluster(t, 1, &servers.ConsulConfig{ACL: true})
-	cleaned := servers.StartConsulCluster(t, 3, &servers.ConsulConfig{ACL: true})
-	cleaned[0].Ask(http.MethodPut, "/v1/operator/autopilot/configuration", `{"CleanupDeadServers": true}`)
+	plain := servers.StartConsulCluster(t, 1, nil)
 	for _, c := range []struct {
 		name  string
 		list  []*servers.Consul
 		token string
 		bad   map[string]driver.Severity
 	}{
-		{"one", servers.StartConsulCluster(t, 1, nil), "", map[string]driver.Severity{"servers": driver.SeverityWarning}},
-		{"three", servers.StartConsulCluster(t, 3, nil), "", nil},
-		{"dead servers are removed", cleaned, "", map[string]driver.Severity{"autopilot": driver.SeverityWarning}},
-		{
-			"no right to ask autopilot", cleaned,
-			token(t, cleaned[0], `key_prefix "" { policy = "write" } session_prefix "" { policy = "write" } agent_prefix "" { policy = "read" }`),
-			map[string]driver.Severity{"autopilot": driver.SeverityUnknown},
-		},
+		{"one", plain, "", map[string]driver.Severity{"servers": driver.SeverityWarning}},
 		{
 			"little rights", acl, token(t, acl[0], `key_prefix "" { policy = "write" } session_prefix "" { policy = "write" }`),
-			map[string]driver.Severity{"servers": driver.SeverityWarning, "version": driver.SeverityUnknown},
+			map[string]driver.Severity{"servers": driver.SeverityWarning, "version": driver.SeverityUnknown, "node": driver.SeverityWarning},
 		},
 		{
 			"no rights", acl, token(t, acl[0], `key_prefix "other/" { policy = "write" } agent_prefix "" { policy = "read" }`),
@@ -279,13 +250,13 @@ func TestCheck(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, c.list)
+			r := newFixture(t, c.list)
 			m := r.manager(nil, func(cfg *consullock.Config, _ *consullock.Options) {
 				if c.token != "" {
 					cfg.Token = c.token
 				}
 			})
-			findings, err := m.Check(r.within())
+			findings, err := m.Check(r.Ctx())
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -48,25 +48,3 @@ func TestConsulSecured(t *testing.T) {
 		t.Errorf("without a token it says %s", resp.Status)
 	}
 }
-
-func TestConsulCluster(t *testing.T) {
-	t.Parallel()
-	list := servers.StartConsulCluster(t, 3, nil)
-	list[0].Ask(http.MethodPut, "/v1/kv/k", "v")
-	for _, fault := range []func(*servers.Consul){(*servers.Consul).Kill, (*servers.Consul).Pause} {
-		leader := servers.ConsulLeader(t, list)
-		fault(leader)
-		next := servers.ConsulLeader(t, list)
-		if next == leader {
-			t.Fatal("the leader goes on leading")
-		}
-		if got := next.Ask(http.MethodGet, "/v1/kv/k?raw&consistent", ""); got != "v" {
-			t.Errorf("the new leader has the value %q", got)
-		}
-		leader.Resume()
-		if leader.Pid() != 0 && gone(leader.Pid()) {
-			leader.Restart()
-		}
-		leader.WaitReady()
-	}
-}

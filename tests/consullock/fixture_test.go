@@ -1,0 +1,161 @@
+package consullock_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/backends/consullock"
+	"github.com/go-dlm/dlm/tests/rig"
+	"github.com/go-dlm/dlm/tests/servers"
+)
+
+// slack is what upper bounds on server timers allow for a busy machine. It is below
+// Consul's default lock-delay of 15s, so that an unintended delay is still detected.
+const slack = 10 * time.Second
+
+// fixture is a test with its own prefix on a cluster.
+type fixture struct {
+	rig.Fixture
+	list   []*servers.Consul
+	prefix string
+}
+
+func newFixture(t *testing.T, list []*servers.Consul) *fixture {
+	return &fixture{Fixture: rig.Fixture{T: t}, list: list, prefix: newPrefix()}
+}
+
+func newPrefix() string { return rig.Namespace() + "/" }
+
+// open opens a backend of its own, with short sessions.
+func (r *fixture) open(cut *rig.Network, change ...func(*consullock.Config, *consullock.Options)) *consullock.Backend {
+	r.Helper()
+	cfg := config(r.list, cut)
+	opts := &consullock.Options{Prefix: r.prefix, MinSessionTTL: unit, WaiterTTL: 5 * unit}
+	for _, c := range change {
+		c(cfg, opts)
+	}
+	b, err := consullock.Open(cfg, opts)
+	if err != nil {
+		r.Fatal(err)
+	}
+	r.Cleanup(func() { b.Close() })
+	return b
+}
+
+// manager opens a manager over a backend of its own.
+func (r *fixture) manager(cut *rig.Network, change ...func(*consullock.Config, *consullock.Options)) *dlm.Manager {
+	r.Helper()
+	return r.Manage(r.open(cut, change...), nil)
+}
+
+// queue has a manager wait for a key, and returns when its ticket is there.
+func (r *fixture) queue(m *dlm.Manager, key string, ttl time.Duration) <-chan *dlm.Lock {
+	r.Helper()
+	return r.Enqueue(m, key, ttl, func() int { return len(r.tickets(key)) })
+}
+
+// ticket is what a key in Consul tells.
+type ticket struct {
+	Key, Session string
+	CreateIndex  int64
+}
+
+// server returns a running server.
+func (r *fixture) server() *servers.Consul {
+	if len(r.list) == 1 {
+		return r.list[0]
+	}
+	return servers.ConsulLeader(r, r.list)
+}
+
+// keys are all keys that begin with a name.
+func (r *fixture) keys(name string) []ticket {
+	r.Helper()
+	// The list is in vain unless something is there: the server says 404 then.
+	var list []ticket
+	txn := fmt.Sprintf(`[{"KV":{"Verb":"get-tree","Key":%q}}]`, r.prefix+name)
+	var out struct{ Results []struct{ KV ticket } }
+	if err := json.Unmarshal([]byte(r.server().Ask(http.MethodPut, "/v1/txn", txn)), &out); err != nil {
+		r.Fatal(err)
+	}
+	for _, result := range out.Results {
+		list = append(list, result.KV)
+	}
+	slices.SortFunc(list, func(a, b ticket) int { return int(a.CreateIndex - b.CreateIndex) })
+	return list
+}
+
+// tickets are those of a lock, in the order of their creation.
+func (r *fixture) tickets(key string) []ticket {
+	r.Helper()
+	return slices.DeleteFunc(r.keys(key+"/"), func(t ticket) bool { return t.Session == "" || strings.HasSuffix(t.Key, "/delay") })
+}
+
+func (r *fixture) destroy(session string) {
+	r.Helper()
+	r.server().Ask(http.MethodPut, "/v1/session/destroy/"+session, "")
+}
+
+// config is how tests reach servers.
+func config(list []*servers.Consul, cut *rig.Network) *consullock.Config {
+	cfg := &consullock.Config{Addresses: servers.ConsulAddrs(list), Token: list[0].Token(), TLS: list[0].TLSConfig()}
+	if cut != nil {
+		cfg.Dial = cut.Dial
+	}
+	return cfg
+}
+
+// token makes a token with some rules.
+func token(t *testing.T, s *servers.Consul, rules string) string {
+	t.Helper()
+	name := rig.Namespace()
+	body, err := json.Marshal(map[string]string{"Name": name, "Rules": rules})
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.Ask(http.MethodPut, "/v1/acl/policy", string(body))
+	body, err = json.Marshal(map[string]any{"Policies": []map[string]string{{"Name": name}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var made struct{ SecretID string }
+	if err := json.Unmarshal([]byte(s.Ask(http.MethodPut, "/v1/acl/token", string(body))), &made); err != nil {
+		t.Fatal(err)
+	}
+	return made.SecretID
+}
+
+// TestOneServer runs the tests that leave their server intact.
+func TestOneServer(t *testing.T) {
+	t.Parallel()
+	list := servers.StartConsulCluster(t, 1, nil)
+	for name, test := range map[string]func(*testing.T, []*servers.Consul){
+		"Operations":                testOperations,
+		"ConnectionsAreCut":         testConnectionsAreCut,
+		"SessionIsDestroyed":        testSessionIsDestroyed,
+		"KeyIsDeleted":              testKeyIsDeleted,
+		"QueueIsDeleted":            testQueueIsDeleted,
+		"ProcessDies":               testProcessDies,
+		"NothingIsLeft":             testNothingIsLeft,
+		"LockDelay":                 testLockDelay,
+		"LateRequest":               testLateRequest,
+		"AnswerIsLost":              testAnswerIsLost,
+		"ManyLocksAreWaitedFor":     testManyLocksAreWaitedFor,
+		"WaiterUnderLockDelay":      testWaiterUnderLockDelay,
+		"Close":                     testClose,
+		"ForeignKeys":               testForeignKeys,
+		"UnknownFormat":             testUnknownFormat,
+		"UnknownFormatBehindHolder": testUnknownFormatBehindHolder,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, list)
+		})
+	}
+}
