@@ -15,7 +15,7 @@
 //   - [ReadHeader], [Handler], [Transport]: how the token gets from a client to a
 //     server by HTTP;
 //   - [WriteFile]: a file;
-//   - package redisfence, a module of its own: keys in Redis.
+//   - package redisfence: keys in Redis.
 //
 // # What is accepted
 //

@@ -1,0 +1,163 @@
+// Package allstores_test runs the scenarios that apply to every backend.
+package allstores_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/go-dlm/dlm"
+	_ "github.com/go-dlm/dlm/backends/consullock"
+	_ "github.com/go-dlm/dlm/backends/etcdlock"
+	_ "github.com/go-dlm/dlm/backends/pglock"
+	_ "github.com/go-dlm/dlm/backends/redislock"
+	_ "github.com/go-dlm/dlm/backends/sqlitelock"
+	_ "github.com/go-dlm/dlm/backends/zklock"
+	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/observe/promdlm"
+	"github.com/go-dlm/dlm/tests/rig"
+	"github.com/go-dlm/dlm/tests/servers"
+)
+
+// ttl does not run out during a scenario.
+const ttl = time.Minute
+
+func TestAllStores(t *testing.T) {
+	for _, kind := range rig.Stores {
+		t.Run(kind.Name, func(t *testing.T) {
+			s := store{kind.Start(t)}
+			t.Run("CloseDuringFunction", s.closeDuringFunction)
+			t.Run("CloseDuringTick", s.closeDuringTick)
+			t.Run("ShutdownWithCanceledContext", s.shutdownWithCanceledContext)
+			t.Run("ListReportsRemaining", s.listReportsRemaining)
+			for name, open := range otherTools[kind.Name] {
+				t.Run("MigrateFrom/"+name, func(t *testing.T) { s.holdBothRollout(t, open) })
+			}
+			if s.Kill != nil {
+				t.Run("DeadStoreIsUnreachable", s.deadStoreIsUnreachable)
+			}
+		})
+	}
+}
+
+type store struct{ rig.Store }
+
+func (s store) open(t *testing.T, cfg *dlm.LockConfig) *dlm.Manager {
+	t.Helper()
+	m, err := dlmurl.Open(t.Context(), s.URL, cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { m.Close(t.Context()) })
+	return m
+}
+
+func mustLock(t *testing.T, m *dlm.Manager, key string) *dlm.Lock {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), ttl/4) // too short to wait for an expiry
+	defer cancel()
+	lock, err := m.AcquireLock(ctx, key, ttl)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return lock
+}
+
+// closeAndProbe returns a critical section that outlasts the Close of its manager
+// and checks that its key is still held.
+func closeAndProbe(t *testing.T, holder, other *dlm.Manager) func(context.Context) error {
+	return func(ctx context.Context) error {
+		short, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+		defer cancel()
+		_ = holder.Close(short) // times out where it has to wait for this function
+		<-ctx.Done()
+		if _, err := other.TryLock(t.Context(), dlm.LockFromContext(ctx).Key, ttl); !errors.Is(err, dlm.ErrHeld) {
+			t.Errorf("TryLock while the function runs: %v, want ErrHeld", err)
+		}
+		return nil
+	}
+}
+
+func (s store) closeDuringFunction(t *testing.T) {
+	holder, other := s.open(t, nil), s.open(t, nil)
+	err := dlm.WithDistributedLock(t.Context(), holder, t.Name(), ttl, closeAndProbe(t, holder, other))
+	if !errors.Is(err, dlm.ErrClosed) {
+		t.Errorf("WithDistributedLock: %v, want ErrClosed", err)
+	}
+	mustLock(t, other, t.Name())
+}
+
+func (s store) closeDuringTick(t *testing.T) {
+	holder, other := s.open(t, nil), s.open(t, nil)
+	once, err := dlm.NewOnce(holder, t.Name(), ttl/2)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := once.Do(t.Context(), "tick", closeAndProbe(t, holder, other)); !errors.Is(err, dlm.ErrClosed) {
+		t.Errorf("Do: %v, want ErrClosed", err)
+	}
+}
+
+func (s store) shutdownWithCanceledContext(t *testing.T) {
+	holder, other := s.open(t, nil), s.open(t, nil)
+	released, held := mustLock(t, holder, "released"), mustLock(t, holder, "held")
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	t.Log(released.Release(ctx), holder.Close(ctx))
+	mustLock(t, other, released.Key)
+	mustLock(t, other, held.Key)
+}
+
+// Stores that cannot tell the remaining time report 0 in both calls.
+func (s store) listReportsRemaining(t *testing.T) {
+	mustLock(t, s.open(t, nil), t.Name())
+	m := s.open(t, nil)
+	info, err := m.GetLock(t.Context(), t.Name())
+	if err != nil || len(info.Holders) != 1 {
+		t.Fatalf("GetLock: %+v, %v", info, err)
+	}
+	list, err := m.ListLocks(t.Context(), t.Name(), "", 0)
+	if err != nil || len(list) != 1 || len(list[0].Holders) != 1 {
+		t.Fatalf("ListLocks: %+v, %v", list, err)
+	}
+	if got, want := list[0].Holders[0].Remaining, info.Holders[0].Remaining; (got - want).Abs() > ttl/2 {
+		t.Errorf("ListLocks reports %v remaining, GetLock %v", got, want)
+	}
+}
+
+func (s store) deadStoreIsUnreachable(t *testing.T) {
+	collector, err := promdlm.New(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(collector)
+	m := s.open(t, &dlm.LockConfig{Observer: collector, CallTimeout: time.Second})
+	if err := mustLock(t, m, t.Name()).Release(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	s.Kill()
+	go m.TryLock(t.Context(), t.Name(), ttl)
+	// The first failure can be a reset of the open connection; later ones must count too.
+	servers.Until(t, "two store errors are labelled unreachable", func() bool { return countUnreachable(t, registry) >= 2 })
+}
+
+func countUnreachable(t *testing.T, registry *prometheus.Registry) (count float64) {
+	families, err := registry.Gather()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, family := range families {
+		for _, metric := range family.GetMetric() {
+			for _, label := range metric.GetLabel() {
+				if family.GetName() == "dlm_lock_store_errors_total" && label.GetValue() == "unreachable" {
+					count += metric.GetCounter().GetValue()
+				}
+			}
+		}
+	}
+	return count
+}
