@@ -33,6 +33,7 @@ func TestAllStores(t *testing.T) {
 			t.Run("CloseDuringTick", s.closeDuringTick)
 			t.Run("ShutdownWithCanceledContext", s.shutdownWithCanceledContext)
 			t.Run("ListReportsRemaining", s.listReportsRemaining)
+			t.Run("LongestTTL", s.longestTTL)
 			for name, open := range otherTools[kind.Name] {
 				t.Run("MigrateFrom/"+name, func(t *testing.T) { s.holdBothRollout(t, open) })
 			}
@@ -160,4 +161,16 @@ func countUnreachable(t *testing.T, registry *prometheus.Registry) (count float6
 		}
 	}
 	return count
+}
+
+// The longest TTL gives a usable lock, or an error that says it is too long.
+func (s store) longestTTL(t *testing.T) {
+	lock, err := s.open(t, nil).TryLock(t.Context(), t.Name(), dlm.MaxTTL)
+	if errors.Is(err, dlm.ErrInvalid) {
+		t.Log(err)
+		return
+	}
+	check(t, err)
+	check(t, lock.Extend(t.Context(), dlm.MaxTTL))
+	check(t, lock.Release(t.Context()))
 }

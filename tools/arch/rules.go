@@ -21,7 +21,7 @@ var storeClients = []struct {
 	{"github.com/go-zookeeper/zk", []string{"backends/zklock"}},
 	{"github.com/hashicorp/consul", []string{"backends/consullock"}},
 	{"modernc.org/sqlite", []string{"backends/sqlitelock"}},
-	{"github.com/hashicorp/raft", []string{"backends/raftlock"}},
+	{"github.com/hashicorp/raft", []string{"backends/raftlock", "internal/daemon"}},
 }
 
 // pkg is a package as go list describes it.
