@@ -56,7 +56,7 @@ func (a *acquisition) outcome(err error) error {
 	if !a.made || a.r.s != a.s || a.r.name == "" {
 		return err
 	}
-	return fmt.Errorf("zklock: %w about the node that was made: %v", errNoReply, err)
+	return fmt.Errorf("zklock: %w after the lock node was created: %v", errNoReply, err)
 }
 
 func (a *acquisition) run() (driver.Lease, error) {
@@ -78,7 +78,7 @@ func (a *acquisition) run() (driver.Lease, error) {
 			continue
 		}
 		if other {
-			return driver.Lease{}, invalidf("owner is on key %q in another mode or with another limit", a.req.Key)
+			return driver.Lease{}, invalidf("owner already uses key %q with a different mode or limit", a.req.Key)
 		}
 		lease, err := a.look(nil)
 		if !errors.Is(err, errGone) {
@@ -96,7 +96,7 @@ func (a *acquisition) run() (driver.Lease, error) {
 			return driver.Lease{}, err
 		}
 	}
-	return driver.Lease{}, fmt.Errorf("zklock: nodes for key %q are removed as soon as they are made", a.req.Key)
+	return driver.Lease{}, fmt.Errorf("zklock: nodes for key %q are deleted as soon as they are created", a.req.Key)
 }
 
 // enter makes the owner's node, which it does not have yet.
@@ -110,7 +110,7 @@ func (a *acquisition) enter() (driver.Lease, error) {
 	select {
 	case k.gate <- struct{}{}:
 	case <-a.ctx.Done():
-		return driver.Lease{}, fmt.Errorf("%w: zklock: given up: %w", driver.ErrNotApplied, a.ctx.Err())
+		return driver.Lease{}, fmt.Errorf("%w: zklock: request abandoned: %w", driver.ErrNotApplied, a.ctx.Err())
 	}
 	leave := sync.OnceFunc(func() { <-k.gate })
 	defer leave()
@@ -153,7 +153,7 @@ func (a *acquisition) try() (driver.Lease, error) {
 			return driver.Lease{}, err
 		}
 		list, version := snap.list, snap.version
-		if version == noParent {
+		if snap.noParent {
 			if lease, err := a.first(); !errors.Is(err, errState) {
 				return lease, err
 			}
@@ -185,7 +185,7 @@ func (a *acquisition) try() (driver.Lease, error) {
 			continue
 		}
 		var ops []any
-		if snap.total == 0 {
+		if len(snap.list) == 0 {
 			// Left behind by a process that died. The parent may be deleted and made
 			// again at any moment, with the same version: if this one is still
 			// without children, that makes no difference.
@@ -198,7 +198,7 @@ func (a *acquisition) try() (driver.Lease, error) {
 			// As long as a child is there, it is the same parent.
 			ops = []any{
 				&zk.SetDataRequest{Path: parent, Version: version},
-				&zk.CheckVersionRequest{Path: parent + "/" + snap.guard, Version: -1},
+				&zk.CheckVersionRequest{Path: parent + "/" + list[len(list)-1].name, Version: -1},
 			}
 		}
 		err = a.create(ops)
@@ -210,7 +210,7 @@ func (a *acquisition) try() (driver.Lease, error) {
 		}
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		a.r.alone = snap.total == 0
+		a.r.alone = len(snap.list) == 0
 		return a.granted()
 	}
 	return driver.Lease{}, fmt.Errorf("%w: zklock: key %q changes too fast", driver.ErrNotApplied, a.req.Key)
@@ -278,7 +278,7 @@ func (a *acquisition) enqueue(busy bool, leave func()) (driver.Lease, error) {
 		}
 		list = snap.list
 		b.mu.Lock()
-		a.r.alone = snap.total == 1
+		a.r.alone = len(snap.list) == 1
 		b.mu.Unlock()
 	}
 	leave()
@@ -290,6 +290,12 @@ func (a *acquisition) enqueue(busy bool, leave func()) (driver.Lease, error) {
 	if disagreement == nil {
 		return a.look(list)
 	}
+	return a.reject(name, disagreement)
+}
+
+// reject removes the owner's ticket and fails the call with cause.
+func (a *acquisition) reject(name string, cause error) (driver.Lease, error) {
+	b, s := a.b, a.s
 	path := b.path(a.req.Key, name)
 	b.mu.Lock()
 	a.r.leaving = true
@@ -303,14 +309,28 @@ func (a *acquisition) enqueue(busy bool, leave func()) (driver.Lease, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	a.r.clear()
-	return driver.Lease{}, disagreement
+	return driver.Lease{}, cause
 }
 
 // disagrees says whether the key is in use with another limit: that of the first
-// node. Those behind it that have another one are about to leave.
+// node. Those behind it that have another one are about to leave. A node of an
+// unknown format is an error too.
 func (a *acquisition) disagrees(list []contender) error {
+	if err := a.checkFormat(list); err != nil {
+		return err
+	}
 	if len(list) > 0 && list[0].limit != a.req.Limit {
 		return &driver.LimitError{Key: a.req.Key, Want: a.req.Limit, Have: list[0].limit}
+	}
+	return nil
+}
+
+// checkFormat returns an error if a node has an unknown format.
+func (a *acquisition) checkFormat(list []contender) error {
+	for i := range list {
+		if list[i].unknown {
+			return unknownFormat(a.b.path(a.req.Key, list[i].name))
+		}
 	}
 	return nil
 }
@@ -325,7 +345,7 @@ func (a *acquisition) first() (driver.Lease, error) {
 	}
 	err := a.create(ops)
 	if errors.Is(err, errNoRoot) {
-		if err = b.makeRoot(a.ctx, a.s); err == nil {
+		if err = a.s.createPath(a.ctx, b.root); err == nil {
 			err = a.create(ops)
 		}
 	}
@@ -388,6 +408,7 @@ func (a *acquisition) create(ops []any) error {
 		}
 		return problem(ProblemToken, nil, fmt.Sprintf("transaction %#x", stat.Mzxid))
 	}
+	s.observeToken(stat.Mzxid)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if s.over {
@@ -417,252 +438,28 @@ func (a *acquisition) granted() (driver.Lease, error) {
 	return a.s.lease(a.req.Key, a.req.Owner, a.r.mode, a.r.token, a.req.TTL, a.start), nil
 }
 
-// known finds out what is known of the owner's place: that it holds the key; or
-// else the list, if that is up to date enough to wait by it.
-//
-// That what stood before the node has gone is not all: the node itself must be
-// there, and somebody may have deleted it. It is proven if the release that made it
-// the first has found it. It has a watch, which would have told of its end before
-// the answer or the event that made it the first, on the same connection. Or it is
-// asked for, which sets the watch. That its session lives is for confirmed to say.
-func (a *acquisition) known(woken bool) (holds bool, list []contender, err error) {
-	b, s, r := a.b, a.s, a.r
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	v := s.views[a.req.Key]
-	if v == nil || r.held {
-		return false, nil, nil
+// createPath creates a persistent node and its missing ancestors. It works
+// upwards because the user may have no permissions on existing ancestors, and
+// since ZooKeeper 3.8.4 even an existence check needs READ.
+func (s *session) createPath(ctx context.Context, path string) error {
+	if err := alive(ctx); err != nil {
+		return fmt.Errorf("%w: %w", driver.ErrNotApplied, err)
 	}
-	i := find(v.list, r.name)
-	if i < 0 {
-		return false, nil, nil
-	}
-	if i < holders(v.list) {
-		if r.proven || s.watched(r) {
-			return true, nil, nil
-		}
-		token := r.token
-		b.mu.Unlock()
-		err := b.watchOwn(s, r, token)
-		b.mu.Lock()
-		if err == nil && r.name == "" {
-			err = errGone
-		}
-		return r.watched, nil, err
-	}
-	if !woken {
-		return false, nil, nil
-	}
-	// Of our own nodes we hear. Of others we may have missed that they went.
-	for _, c := range ahead(v.list, i) {
-		if b.ours(s, a.req.Key, &c) == nil {
-			return false, nil, nil
-		}
-	}
-	return false, slices.Clone(v.list), nil
-}
-
-// ours returns the record of a node of this session, or nil. The mutex is held.
-func (b *Backend) ours(s *session, key string, c *contender) *record {
-	if c.session != s.id {
-		return nil
-	}
-	if r := b.records[recordID{key, c.owner}]; r != nil && r.s == s && r.name == c.name {
-		return r
-	}
-	return nil
-}
-
-// look finds out whether the owner's node holds the key by now, and otherwise makes
-// sure that we are told when it may. The list, if there is one, is up to date.
-func (a *acquisition) look(list []contender) (driver.Lease, error) {
-	b, s, r := a.b, a.s, a.r
-	b.mu.Lock()
-	name, woken := r.name, r.woken && !r.held
-	r.woken = false
-	b.mu.Unlock()
-	if list == nil {
-		var holds bool
-		var err error
-		switch holds, list, err = a.known(woken); {
-		case err != nil:
-			return driver.Lease{}, err
-		case holds:
-			return a.confirmed()
-		}
-	}
-	// A server that has told us that somebody went knows it. What it does not know
-	// yet can only be that more have gone.
-	fresh := woken
-	current := list != nil
-	for range maxLooks {
-		if err := alive(a.ctx); err != nil {
-			return driver.Lease{}, err
-		}
-		if list == nil {
-			current = !fresh
-			var snap *snapshot
-			var err error
-			if fresh {
-				snap, err = s.look(a.req.Key, false)
-			} else {
-				snap, err = s.lookNow(a.req.Key)
-			}
-			if err != nil {
-				return driver.Lease{}, err
-			}
-			list = snap.list
-			b.mu.Lock()
-			r.alone = snap.total == 1
-			b.mu.Unlock()
-		}
-		fresh = false
-		i := find(list, name)
-		if i < 0 {
-			return driver.Lease{}, errGone
-		}
-		if i < holders(list) {
-			return a.confirmed()
-		}
-		if !current {
-			list = nil
-			continue
-		}
-		held, ok, err := a.refused(list, &list[i])
-		if err != nil {
-			return driver.Lease{}, err
-		}
-		if ok {
-			return driver.Lease{}, held
-		}
-		list = nil
-		b.mu.Lock()
-		if v := s.views[a.req.Key]; v != nil {
-			v.exact = false
-		}
-		b.mu.Unlock()
-	}
-	return driver.Lease{}, fmt.Errorf("zklock: the queue of key %q changes too fast", a.req.Key)
-}
-
-// confirmed is granted, after making sure that the session has some time left.
-func (a *acquisition) confirmed() (driver.Lease, error) {
-	a.b.mu.Lock()
-	short := a.s.left(time.Now()) < min(a.req.TTL, a.s.timeout/4)
-	a.b.mu.Unlock()
-	if short {
-		if err := a.s.beat(); err != nil {
-			return driver.Lease{}, err
-		}
-	}
-	a.b.mu.Lock()
-	defer a.b.mu.Unlock()
-	return a.granted()
-}
-
-// refused makes the answer for a key that is taken. The node me, if there is one,
-// is set to watch. It returns false if the state has changed meanwhile.
-func (a *acquisition) refused(list []contender, me *contender) (*driver.HeldError, bool, error) {
-	b, s := a.b, a.s
-	if me != nil {
-		b.mu.Lock()
-		a.r.unwatch()
-		b.mu.Unlock()
-		for _, c := range ahead(list, find(list, me.name)) {
-			b.mu.Lock()
-			if b.ours(s, a.req.Key, &c) != nil {
-				// Whoever removes it here will tell. In case that others do, the minder
-				// sets a watch if it stays.
-				s.watchOf(a.req.Key, c.name).add(a.r)
-				b.mu.Unlock()
-				continue
-			}
-			b.mu.Unlock()
-			czxid, err := s.watchFor(a.req.Key, c.name, nil, a.r)
-			if err != nil || czxid == 0 {
-				return nil, false, err
-			}
-		}
-	}
-	for {
-		held := &driver.HeldError{}
-		n := holders(list)
-		if me != nil {
-			if held.Position = find(list, me.name) - n + 1; held.Position < 1 {
-				return nil, false, nil
-			}
-		}
-		if n == 0 {
-			return held, true, nil
-		}
-		token, err := a.tokenOf(&list[0])
-		switch {
-		case err != nil:
-			return nil, false, err
-		case token != 0:
-			held.Holder, held.Token = list[0].owner, token
-			return held, true, nil
-		case me == nil:
-			return nil, false, nil
-		}
-		// It has gone meanwhile, and the ticket is the closer to the head. That it is
-		// not to be woken by this one has not changed.
-		list = list[1:]
-		if err := alive(a.ctx); err != nil {
-			return nil, false, err
-		}
-	}
-}
-
-// tokenOf returns the token of a node, or 0 if that is gone.
-func (a *acquisition) tokenOf(c *contender) (int64, error) {
-	b, s := a.b, a.s
-	path := b.path(a.req.Key, c.name)
-	var token int64
-	b.mu.Lock()
-	if r := b.ours(s, a.req.Key, c); r != nil {
-		token = r.token
-	} else if w := s.watches[path]; w != nil && w.armed {
-		token = w.czxid
-	}
-	b.mu.Unlock()
-	if token != 0 {
-		return token, nil
-	}
-	stat, ok, err := s.stat(path)
-	if err != nil {
-		return 0, err
-	}
-	if !ok {
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		s.departed(a.req.Key, c.name)
-		return 0, nil
-	}
-	return stat.Czxid, nil
-}
-
-// makeRoot makes the nodes that all locks are below.
-func (b *Backend) makeRoot(ctx context.Context, s *session) error {
-	for i := 1; i <= len(b.root); i++ {
-		if i < len(b.root) && b.root[i] != '/' {
-			continue
-		}
-		if err := alive(ctx); err != nil {
-			return fmt.Errorf("%w: %w", driver.ErrNotApplied, err)
-		}
-		path := b.root[:i]
-		// Asked first, as the right to create may be there only further down.
-		_, ok, err := s.stat(path)
-		if err != nil {
+	_, err := s.conn.Create(path, nil, zk.FlagPersistent, s.b.opts.ACL)
+	if parent := path[:strings.LastIndexByte(path, '/')]; errors.Is(err, zk.ErrNoNode) && parent != "" {
+		if err := s.createPath(ctx, parent); err != nil {
 			return err
 		}
-		if ok {
-			continue
-		}
-		if _, err := s.conn.Create(path, nil, zk.FlagPersistent, b.opts.ACL); err != nil && !errors.Is(err, zk.ErrNodeExists) {
-			return classify(err, path)
+		_, err = s.conn.Create(path, nil, zk.FlagPersistent, s.b.opts.ACL)
+	}
+	if errors.Is(err, zk.ErrNodeExists) {
+		return nil
+	}
+	if errors.Is(err, zk.ErrNoAuth) {
+		// The server checks permissions first, so the node may exist.
+		if _, ok, err := s.stat(path); ok || err != nil {
+			return err
 		}
 	}
-	return nil
+	return classify(err, path)
 }

@@ -25,6 +25,7 @@ const (
 	checkEnsemble   = "ensemble"
 	checkRights     = "rights"
 	checkACL        = "acl"
+	checkBuffer     = "buffer"
 )
 
 const (
@@ -66,50 +67,81 @@ func (c *check) connected(ctx context.Context) {
 	b := c.b
 	within, cancel := context.WithTimeout(ctx, connectPatience)
 	defer cancel()
-	s, err := b.ready(within)
+	s, err := b.ready(within, b.primary)
 	if err != nil {
-		fix := "see that one of " + strings.Join(b.servers, ", ") + " can be reached from here and that a majority of the ensemble runs"
+		fix := "check that one of " + strings.Join(b.servers, ", ") + " is reachable and that the ensemble has a quorum"
 		if e, ok := errors.AsType[*ServerError](err); ok && e.Problem == ProblemAuth {
 			fix = "set Options.Auth (in a URL, user and password) to a user that the servers know"
 		}
 		c.add(checkConnection, driver.SeverityCritical, "", err.Error(), fix)
 		return
 	}
-	c.add(checkConnection, driver.SeverityOK, s.conn.Server(), "there is a session", "")
+	c.add(checkConnection, driver.SeverityOK, s.conn.Server(), "session established", "")
 	b.mu.Lock()
 	granted := s.timeout
 	b.mu.Unlock()
 	switch wanted := b.opts.SessionTimeout; {
 	case granted > wanted:
 		c.add(checkSession, driver.SeverityWarning, "", fmt.Sprintf(
-			"a session of %v was asked for and one of %v granted: a process that dies holds its locks that long", wanted, granted),
+			"requested a session timeout of %v but got %v: a crashed process keeps its locks that long", wanted, granted),
 			fmt.Sprintf("set minSessionTimeout=%d in zoo.cfg of all servers, or Options.SessionTimeout (session_timeout in a URL) to %v",
 				wanted.Milliseconds(), granted))
 	case granted < wanted:
 		c.add(checkSession, driver.SeverityWarning, "", fmt.Sprintf(
-			"a session of %v was asked for and one of %v granted: locks are lost when a loss of the connection lasts about half of that",
+			"requested a session timeout of %v but got %v: locks are lost after a disconnection of about half that time",
 			wanted, granted),
 			fmt.Sprintf("set maxSessionTimeout=%d in zoo.cfg of all servers, or Options.SessionTimeout (session_timeout in a URL) to %v",
 				wanted.Milliseconds(), granted))
 	default:
-		c.add(checkSession, driver.SeverityOK, "", fmt.Sprintf("the session time-out is %v, as asked for: "+
-			"a process that dies holds its locks that long, and a loss of the connection is survived for about half of it", granted), "")
+		c.add(checkSession, driver.SeverityOK, "", fmt.Sprintf("the session timeout is %v, as requested: "+
+			"a crashed process keeps its locks that long, and locks survive a disconnection of about half that time", granted), "")
 	}
 	_, err = detached(within, b, func() (struct{}, error) { return struct{}{}, c.rights(within, s) })
 	if err != nil {
 		path := b.root
-		c.add(checkRights, driver.SeverityCritical, "", "a lock's nodes cannot be made and removed: "+err.Error(),
-			"give the user the rights to read, write, create and delete at and below "+path+", such as setAcl "+path+" auth::cdrwa")
+		c.add(checkRights, driver.SeverityCritical, "", "cannot create and delete lock nodes: "+err.Error(),
+			"grant the user CREATE, DELETE, READ and WRITE on and below "+path+", for example with setAcl "+path+" auth::cdrwa")
 		return
 	}
-	c.add(checkRights, driver.SeverityOK, "", "nodes can be made, written, read and removed below "+b.root, "")
+	c.add(checkRights, driver.SeverityOK, "", "the user can create, write, read and delete nodes below "+b.root, "")
 	c.acl(within, s)
+	c.buffer(ctx)
+}
+
+// buffer checks that jute.maxbuffer has room for the paths of a full session.
+func (c *check) buffer(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, connectPatience)
+	defer cancel()
+	switch accepted, err := c.acceptsRequest(ctx, maxSessionBytes+maxNodeBytes); {
+	case err != nil:
+		c.add(checkBuffer, driver.SeverityUnknown, "", "cannot check jute.maxbuffer: "+err.Error(), "")
+	case accepted:
+		c.add(checkBuffer, driver.SeverityOK, "", "jute.maxbuffer is large enough", "")
+	default:
+		c.add(checkBuffer, driver.SeverityWarning, "",
+			"the server dropped a large request; with a reduced jute.maxbuffer, closing a session that holds many locks can stop the ensemble",
+			"set jute.maxbuffer to at least its default, 1048575, on all servers")
+	}
+}
+
+// acceptsRequest sends a read request of the given size. Servers do not report
+// their limit and disconnect a client that exceeds it, so it uses its own session.
+func (c *check) acceptsRequest(ctx context.Context, size int) (bool, error) {
+	probe, err := New(c.b.servers, &c.b.opts)
+	if err != nil {
+		return false, err
+	}
+	defer probe.Close()
+	return onSession(ctx, probe, probe.primary, func(s *session) (bool, error) {
+		_, _, err := s.conn.Exists(probe.root + "/" + strings.Repeat("x", size))
+		return err == nil || refusal(err), nil
+	})
 }
 
 // rights makes and removes a node as those of locks, which is none of theirs.
 func (c *check) rights(ctx context.Context, s *session) error {
 	b := c.b
-	if err := b.makeRoot(ctx, s); err != nil {
+	if err := s.createPath(ctx, b.root); err != nil {
 		return err
 	}
 	path := fmt.Sprintf("%s/!check-%016x", b.root, uint64(s.id))
@@ -151,12 +183,12 @@ func (c *check) acl(ctx context.Context, s *session) {
 	}
 	for _, a := range acl {
 		if a.Scheme == "world" && a.Perms&(zk.PermWrite|zk.PermCreate|zk.PermDelete|zk.PermAdmin) != 0 {
-			c.add(checkACL, driver.SeverityWarning, "", "everybody who reaches the servers may remove locks at "+b.root,
+			c.add(checkACL, driver.SeverityWarning, "", "any client can delete locks below "+b.root,
 				"set Options.Auth (in a URL, user and password) for all clients, and setAcl -R "+b.root+" auth::cdrwa as that user")
 			return
 		}
 	}
-	c.add(checkACL, driver.SeverityOK, "", "not everybody may write at "+b.root, "")
+	c.add(checkACL, driver.SeverityOK, "", "the ACL restricts writes to "+b.root, "")
 }
 
 // ensemble asks the servers themselves.
@@ -176,50 +208,50 @@ func (c *check) ensemble(ctx context.Context) {
 		mode, version := field(answers[i], "Mode: "), field(answers[i], "Zookeeper version: ")
 		switch {
 		case errs[i] != nil:
-			c.add(checkServer, driver.SeverityWarning, server, "it does not answer: "+errs[i].Error(), "start it, or take it out of the list of servers")
+			c.add(checkServer, driver.SeverityWarning, server, "no response: "+errs[i].Error(), "start the server or remove it from the server list")
 			continue
 		case strings.Contains(answers[i], "not in the whitelist"):
 			c.add(checkServer, driver.SeverityUnknown, server,
-				"its version and its part in the ensemble cannot be found out: srvr is not allowed (4lw.commands.whitelist)", "")
+				"version and role are unknown: srvr is not allowed (4lw.commands.whitelist)", "")
 			continue
 		case strings.Contains(answers[i], "not currently serving"):
-			c.add(checkServer, driver.SeverityWarning, server, "it serves no requests, most likely for want of a majority", "start the other servers of its ensemble")
+			c.add(checkServer, driver.SeverityWarning, server, "not serving requests, probably because there is no quorum", "start the other servers of its ensemble")
 			continue
 		case mode == "":
-			c.add(checkServer, driver.SeverityUnknown, server, "its answer to srvr does not say which part it has in the ensemble", "")
+			c.add(checkServer, driver.SeverityUnknown, server, "the srvr response does not include the server's role", "")
 			continue
 		}
 		modes[mode]++
-		c.add(checkServer, driver.SeverityOK, server, "it serves as "+mode, "")
+		c.add(checkServer, driver.SeverityOK, server, "running as "+mode, "")
 		switch major, minor, ok := release(version); {
 		case !ok:
-			c.add(checkVersion, driver.SeverityUnknown, server, fmt.Sprintf("it gives its version as %q", version), "")
+			c.add(checkVersion, driver.SeverityUnknown, server, fmt.Sprintf("cannot parse version %q", version), "")
 		case major < 3 || major == 3 && minor < 5:
-			c.add(checkVersion, driver.SeverityWarning, server, fmt.Sprintf("it is version %d.%d; locks are tried with 3.5 and later", major, minor),
+			c.add(checkVersion, driver.SeverityWarning, server, fmt.Sprintf("version %d.%d is not supported", major, minor),
 				"install ZooKeeper 3.5 or later")
 		default:
-			c.add(checkVersion, driver.SeverityOK, server, fmt.Sprintf("it is version %d.%d", major, minor), "")
+			c.add(checkVersion, driver.SeverityOK, server, fmt.Sprintf("version %d.%d", major, minor), "")
 		}
 	}
 	switch members := modes["leader"] + modes["follower"]; {
 	case modes["standalone"] > 1:
 		c.add(checkEnsemble, driver.SeverityCritical, "", fmt.Sprintf(
-			"%d of the servers stand alone: they know nothing of each other, and each grants the same locks", modes["standalone"]),
-			"name the servers of one ensemble only")
+			"%d servers are standalone, so each can grant the same lock", modes["standalone"]),
+			"list the servers of one ensemble only")
 	case modes["leader"] > 1:
-		c.add(checkEnsemble, driver.SeverityCritical, "", "several of the servers lead: they belong to different ensembles", "name the servers of one ensemble only")
+		c.add(checkEnsemble, driver.SeverityCritical, "", "several servers are leaders, so they belong to different ensembles", "list the servers of one ensemble only")
 	case modes["standalone"] == 1 && members > 0:
-		c.add(checkEnsemble, driver.SeverityCritical, "", "one of the servers stands alone, and others form an ensemble", "name the servers of one ensemble only")
+		c.add(checkEnsemble, driver.SeverityCritical, "", "one server is standalone and the others form an ensemble", "list the servers of one ensemble only")
 	case modes["standalone"] == 1:
-		c.add(checkEnsemble, driver.SeverityWarning, "", "the server stands alone: no locks while it is down",
-			"run an ensemble of three servers, and name them all")
+		c.add(checkEnsemble, driver.SeverityWarning, "", "the server is standalone: locks are unavailable while it is down",
+			"run an ensemble of three servers and list them all")
 	case members == 0:
-		c.add(checkEnsemble, driver.SeverityUnknown, "", "whether the servers form one ensemble cannot be found out", "")
+		c.add(checkEnsemble, driver.SeverityUnknown, "", "cannot determine whether the servers form one ensemble", "")
 	case members < 3:
-		c.add(checkEnsemble, driver.SeverityWarning, "", fmt.Sprintf("%d servers that vote were found; the client knows no others to turn to", members),
-			"name all servers of the ensemble, three at least")
+		c.add(checkEnsemble, driver.SeverityWarning, "", fmt.Sprintf("found only %d voting servers", members),
+			"list all servers of the ensemble, at least three")
 	default:
-		c.add(checkEnsemble, driver.SeverityOK, "", fmt.Sprintf("%d servers that vote were found", members), "")
+		c.add(checkEnsemble, driver.SeverityOK, "", fmt.Sprintf("found %d voting servers", members), "")
 	}
 }
 

@@ -55,7 +55,7 @@ const (
 	maxPause = 500 * time.Millisecond
 )
 
-var errOver = errors.New("zklock: the session is over")
+var errOver = errors.New("zklock: session closed")
 
 // dial connects to a server, after a pause if the last attempts have failed.
 func (s *session) dial(network, addr string, timeout time.Duration) (net.Conn, error) {
@@ -156,7 +156,7 @@ func (w *wire) Read(p []byte) (int, error) {
 			size := binary.BigEndian.Uint32(w.head)
 			if size < headLen-4 || size > 1<<10 || len(w.head) >= 8 && binary.BigEndian.Uint32(w.head[4:]) != 0 {
 				w.tell(&ServerError{Problem: ProblemNotZooKeeper, Detail: w.RemoteAddr().String()})
-				return 0, errors.New("zklock: that is no ZooKeeper server")
+				return 0, errors.New("zklock: not a ZooKeeper server")
 			}
 		}
 		if len(w.head) == headLen {
@@ -169,7 +169,7 @@ func (w *wire) Read(p []byte) (int, error) {
 			}
 			w.s.b.mu.Unlock()
 		} else if err != nil {
-			w.tell(fmt.Errorf("%s: %w", w.RemoteAddr(), err))
+			w.tell(fmt.Errorf("%s did not accept the session (check quorum, maxClientCnxns and TLS): %w", w.RemoteAddr(), err))
 		}
 	}
 	return n, err

@@ -29,6 +29,10 @@ const (
 	ProblemToken Problem = "token too large"
 	// ProblemQuota: the nodes would be more, or larger, than a quota allows.
 	ProblemQuota Problem = "quota exceeded"
+	// ProblemFormat: a key has a child node that this version cannot parse.
+	ProblemFormat Problem = "unknown format"
+	// ProblemCapacity: the backend's sessions have no room for another node.
+	ProblemCapacity Problem = "too many locks"
 )
 
 // ServerError says that a call failed because of the server's set-up. It matches
@@ -62,6 +66,11 @@ func problem(p Problem, err error, detail string) error {
 	return fmt.Errorf("%w: %w", driver.ErrInvalid, &ServerError{Problem: p, Detail: detail, Err: err})
 }
 
+// unknownFormat is the error for a node whose name does not parse.
+func unknownFormat(path string) error {
+	return problem(ProblemFormat, nil, fmt.Sprintf("node %q blocks the key; upgrade dlm, or delete the node if dlm did not create it", path))
+}
+
 // errNoReply says that a call was given up, or cut off, after it had been sent.
 var errNoReply = errors.New("no reply")
 
@@ -92,7 +101,7 @@ func classify(err error, path string) error {
 	case errors.Is(err, driver.ErrNotApplied), errors.Is(err, driver.ErrInvalid), errors.Is(err, driver.ErrClosed):
 		return err
 	case errors.Is(err, zk.ErrNoAuth):
-		return problem(ProblemPermission, err, path)
+		return problem(ProblemPermission, err, path+" (the user needs CREATE, DELETE, READ and WRITE)")
 	case errors.Is(err, zk.ErrAuthFailed):
 		return problem(ProblemAuth, err, "")
 	case errors.Is(err, zk.ErrInvalidACL):
@@ -101,7 +110,11 @@ func classify(err error, path string) error {
 		return problem(ProblemParent, err, path)
 	case overQuota(err):
 		return fmt.Errorf("%w: %w", driver.ErrNotApplied, &ServerError{Problem: ProblemQuota, Detail: path})
-	case errors.Is(err, zk.ErrNoServer), refusal(err):
+	case errors.Is(err, zk.ErrConnectionClosed):
+		err = &driver.UnreachableError{Err: err}
+	case errors.Is(err, zk.ErrNoServer):
+		return fmt.Errorf("%w: zklock: %w", driver.ErrNotApplied, &driver.UnreachableError{Err: err})
+	case refusal(err):
 		return fmt.Errorf("%w: zklock: %w", driver.ErrNotApplied, err)
 	}
 	// The connection broke, or the session ended, with the request on its way.

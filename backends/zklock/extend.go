@@ -10,28 +10,36 @@ import (
 
 // Extend implements [driver.Backend].
 func (b *Backend) Extend(ctx context.Context, batch []driver.Renewal) {
-	if len(batch) == 0 {
-		return
-	}
 	start := time.Now()
-	answers, err := func() ([]driver.Renewal, error) {
-		if err := b.enter(ctx); err != nil {
-			return nil, err
-		}
-		s, err := b.ready(ctx)
-		if err != nil {
-			return nil, err
-		}
-		sent := append([]driver.Renewal(nil), batch...)
-		return detached(ctx, b, func() ([]driver.Renewal, error) { return sent, b.extend(ctx, s, sent, start) })
-	}()
-	if err != nil {
-		for i := range batch {
-			batch[i].Err = err
-		}
-		return
+	groups := make(map[*slot][]*driver.Renewal)
+	for i := range batch {
+		sl := b.slotOf(recordID{batch[i].Lease.Key, batch[i].Lease.Owner})
+		groups[sl] = append(groups[sl], &batch[i])
 	}
-	copy(batch, answers)
+	var wg sync.WaitGroup
+	for sl, group := range groups {
+		wg.Go(func() { b.extendGroup(ctx, sl, group, start) })
+	}
+	wg.Wait()
+}
+
+// extendGroup renews the grants of one slot.
+func (b *Backend) extendGroup(ctx context.Context, sl *slot, group []*driver.Renewal, start time.Time) {
+	// The request works on a copy because it may outlive the call.
+	sent := make([]driver.Renewal, len(group))
+	for i, r := range group {
+		sent[i] = *r
+	}
+	results, err := onSession(ctx, b, sl, func(s *session) ([]driver.Renewal, error) {
+		return sent, b.extend(ctx, s, sent, start)
+	})
+	for i, r := range group {
+		if err != nil {
+			r.Err = err
+		} else {
+			*r = results[i]
+		}
+	}
 }
 
 // maxFlight bounds the requests of one call that are on their way together.

@@ -16,9 +16,12 @@ func TestNothingIsGrantedAfterTheSession(t *testing.T) {
 	t.Parallel()
 	b := unreached(t)
 	r := b.use(recordID{"k", "owner"})
+	if _, err := b.reserve(r); err != nil {
+		t.Fatal(err)
+	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	s := b.session
+	s := b.primary.session
 	r.s, r.name, r.token = s, "x1-0000000000000000-owner-0000000000", 7
 	a := acquisition{b: b, s: s, r: r, req: driver.Request{Key: "k", Owner: "owner", TTL: time.Minute}}
 	if lease, err := a.granted(); err != nil || lease.Token != 7 {
@@ -36,7 +39,7 @@ func TestNodeThatWasMadeIsNoRefusal(t *testing.T) {
 	t.Parallel()
 	b := unreached(t)
 	r := b.use(recordID{"k", "owner"})
-	a := acquisition{b: b, s: b.session, r: r}
+	a := acquisition{b: b, s: b.primary.session, r: r}
 	held := &driver.HeldError{}
 	for _, c := range []struct {
 		name       string

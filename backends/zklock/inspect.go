@@ -24,7 +24,7 @@ const (
 // known and zero: they last as long as their sessions. Held and Waiting rest on
 // the leader's clock, and are zero if it cannot be read.
 func (b *Backend) Inspect(ctx context.Context, key string) (driver.KeyInfo, error) {
-	return onSession(ctx, b, func(s *session) (driver.KeyInfo, error) {
+	return onSession(ctx, b, b.primary, func(s *session) (driver.KeyInfo, error) {
 		if err := s.sync(); err != nil {
 			return driver.KeyInfo{}, err
 		}
@@ -34,12 +34,12 @@ func (b *Backend) Inspect(ctx context.Context, key string) (driver.KeyInfo, erro
 }
 
 // onSession runs f with a session that is connected.
-func onSession[T any](ctx context.Context, b *Backend, f func(s *session) (T, error)) (T, error) {
+func onSession[T any](ctx context.Context, b *Backend, sl *slot, f func(s *session) (T, error)) (T, error) {
 	var none T
 	if err := b.enter(ctx); err != nil {
 		return none, err
 	}
-	s, err := b.ready(ctx)
+	s, err := b.ready(ctx, sl)
 	if err != nil {
 		return none, err
 	}
@@ -59,13 +59,17 @@ func (b *Backend) entries(ctx context.Context, s *session, key string) ([]entry,
 	if err != nil {
 		return nil, err
 	}
-	list := snap.list
+	return s.statAll(ctx, key, snap.list)
+}
+
+// statAll reads the stat of each node, and omits nodes that no longer exist.
+func (s *session) statAll(ctx context.Context, key string, list []contender) ([]entry, error) {
 	all := make([]entry, len(list))
-	err = inFlight(len(list), func(i int) error {
+	err := inFlight(len(list), func(i int) error {
 		if err := alive(ctx); err != nil {
 			return err
 		}
-		stat, ok, err := s.stat(b.path(key, list[i].name))
+		stat, ok, err := s.stat(s.b.path(key, list[i].name))
 		if ok && err == nil {
 			all[i] = entry{list[i], stat}
 		}
@@ -152,7 +156,7 @@ func (b *Backend) List(ctx context.Context, prefix, after string, limit int) ([]
 	if limit <= 0 {
 		limit = defaultListLimit
 	}
-	return onSession(ctx, b, func(s *session) ([]driver.KeyInfo, error) {
+	return onSession(ctx, b, b.primary, func(s *session) ([]driver.KeyInfo, error) {
 		if err := s.sync(); err != nil {
 			return nil, err
 		}
@@ -194,7 +198,7 @@ func (b *Backend) List(ctx context.Context, prefix, after string, limit int) ([]
 
 // ForceRelease implements [driver.Forcer].
 func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) ([]driver.HolderInfo, error) {
-	return onSession(ctx, b, func(s *session) ([]driver.HolderInfo, error) {
+	return onSession(ctx, b, b.primary, func(s *session) ([]driver.HolderInfo, error) {
 		if err := s.beat(); err != nil {
 			return nil, err
 		}
@@ -208,6 +212,9 @@ func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) ([]
 			e := &list[i]
 			if token != 0 && e.stat.Czxid != token {
 				continue
+			}
+			if e.unknown {
+				return removed, unknownFormat(b.path(key, e.name))
 			}
 			if err := alive(ctx); err != nil {
 				return removed, err

@@ -58,7 +58,7 @@ func (b *Backend) Listen(ctx context.Context, manager string, handle func(driver
 		return driver.ErrClosed
 	}
 	b.listeners[manager] = l
-	if b.session.up {
+	if b.primary.session.up {
 		l.push(driver.Event{Kind: driver.EventUp})
 	}
 	b.mu.Unlock()

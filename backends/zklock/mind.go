@@ -16,34 +16,51 @@ func (b *Backend) mind() {
 		case <-tick.C:
 		}
 		b.mu.Lock()
-		now, s := time.Now(), b.session
-		if now.Sub(b.minded) > max(s.timeout/8, 2*mindPause) {
+		now := time.Now()
+		if now.Sub(b.minded) > max(b.primary.session.timeout/8, 2*mindPause) {
 			b.stalled = now
 		}
 		b.minded = now
-		if b.minding && s.up && now.Sub(b.mindingSince) > max(s.timeout/5, time.Second) && s.wire != nil {
-			// The client would notice only after two thirds of the time-out that its
-			// server hangs. Another one may serve us in time.
-			_ = s.wire.Close()
-		}
-		if b.minding || !s.up || b.ended {
-			b.mu.Unlock()
-			continue
-		}
-		// What takes a request is done beside, so that no stall is seen while the
-		// server is slow.
-		jobs := b.due(s, now)
-		if jobs.any() {
-			b.minding, b.mindingSince = true, now
-			b.wg.Go(func() {
-				jobs.do(b, s)
-				b.mu.Lock()
-				defer b.mu.Unlock()
-				b.minding = false
-			})
+		b.removeIdleSlots(now)
+		for _, sl := range b.slots {
+			b.maintain(sl.session, now)
 		}
 		b.mu.Unlock()
 	}
+}
+
+// maintain does the periodic work of one session. The mutex is held.
+func (b *Backend) maintain(s *session, now time.Time) {
+	switch {
+	case s.over:
+	case !s.downSince.IsZero() && now.Sub(s.downSince) > s.timeout:
+		// A server that lost data never reports the expiry: it disconnects any
+		// client that has seen a later transaction. All deadlines have passed by now.
+		b.expired(s)
+	case !s.up:
+	case !s.maintaining:
+		b.startJobs(s, now)
+	case now.Sub(s.lastProgress) > max(s.timeout/5, time.Second):
+		// The client detects a hung server only after two thirds of the timeout,
+		// too late to keep the locks through another server.
+		_ = s.wire.Close()
+	}
+}
+
+// startJobs sends due requests in the background, so that a slow server is not
+// mistaken for a pause of this process. The mutex is held.
+func (b *Backend) startJobs(s *session, now time.Time) {
+	jobs := b.due(s, now)
+	if !jobs.any() {
+		return
+	}
+	s.maintaining, s.lastProgress = true, now
+	b.wg.Go(func() {
+		jobs.do(b, s)
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		s.maintaining = false
+	})
 }
 
 // jobs is what the minder has to do.
@@ -61,7 +78,7 @@ func (j *jobs) any() bool { return j.beat || len(j.watch) > 0 || len(j.tidy) > 0
 func (b *Backend) due(s *session, now time.Time) jobs {
 	var j jobs
 	used := false
-	for _, r := range b.records {
+	for r := range s.slot.records {
 		if r.s != s || r.name == "" {
 			continue
 		}
@@ -101,9 +118,11 @@ func (j *jobs) do(b *Backend, s *session) {
 	})
 	_ = inFlight(len(j.tidy), func(i int) error {
 		// It is refused as long as the key has nodes.
+		sent := time.Now()
 		if err := s.conn.Delete(b.parent(j.tidy[i]), -1); err != nil && !refusal(err) {
 			return err
 		}
+		b.proven(s, sent)
 		return nil
 	})
 }

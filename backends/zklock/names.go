@@ -3,6 +3,7 @@ package zklock
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,10 +21,18 @@ type contender struct {
 	limit   int
 	session int64
 	owner   string
-	// seq is the server's count of the parent's children. It begins again with
-	// every new parent and wraps round, so it only orders the children that are
-	// there together.
+	// seq is the parent's child counter. It restarts with every new parent.
 	seq int32
+	// unknown marks a name that does not parse. A newer version may have written
+	// it, so it counts as an exclusive lock.
+	unknown bool
+}
+
+// unordered reports whether the name fails to give the node's queue position.
+// The child counter sticks at its maximum, and is negative for creations that
+// the server prepares concurrently after that.
+func (c contender) unordered() bool {
+	return c.unknown || c.seq == math.MaxInt32 || c.seq < 0
 }
 
 // namePrefix is the name of a node but for its sequence number. Owners are
@@ -42,7 +51,7 @@ func parseName(name string) (contender, bool) {
 	session, rest, ok2 := strings.Cut(rest, "-")
 	owner, seq, ok3 := strings.Cut(rest, "-")
 	if !ok1 || !ok2 || !ok3 || len(kind) < 2 || kind[0] != 'x' && kind[0] != 's' || len(session) != 16 ||
-		len(strings.TrimPrefix(seq, "-")) != 10 {
+		len(seq) != 10 && len(strings.TrimPrefix(seq, "-")) != 10 {
 		return contender{}, false
 	}
 	c := contender{name: name}
@@ -62,18 +71,18 @@ func parseName(name string) (contender, bool) {
 	return c, true
 }
 
-// parseNames reads the names of a parent's children, leaves out foreign ones,
-// and puts the rest in order of their creation.
+// parseNames parses a parent's children and sorts them by sequence number. That
+// is the order of creation unless one of them is unordered.
 func parseNames(names []string) []contender {
-	list := make([]contender, 0, len(names))
-	for _, name := range names {
-		if c, ok := parseName(name); ok {
-			list = append(list, c)
+	list := make([]contender, len(names))
+	for i, name := range names {
+		c, ok := parseName(name)
+		if !ok {
+			c = contender{name: name, limit: 1, owner: "unknown format (upgrade dlm): " + name, unknown: true}
 		}
+		list[i] = c
 	}
-	slices.SortFunc(list, func(a, b contender) int {
-		return cmp.Compare(a.seq-b.seq, 0) // as the count wraps round, only the difference counts
-	})
+	slices.SortFunc(list, func(a, b contender) int { return cmp.Compare(a.seq, b.seq) })
 	return list
 }
 

@@ -39,7 +39,7 @@ func TestEscape(t *testing.T) {
 
 func TestNodeNames(t *testing.T) {
 	for _, owner := range []string{"a", "a-b", "-", "host:1/XYZ", "世", "."} {
-		for _, seq := range []int32{0, 17, math.MaxInt32, math.MinInt32} {
+		for _, seq := range []int32{0, 17, -5, math.MaxInt32, math.MinInt32} {
 			name := namePrefix(driver.Shared, 1, -5, owner) + fmt.Sprintf("%010d", seq)
 			c, ok := parseName(name)
 			if want := (contender{name: name, mode: driver.Shared, limit: 1, session: -5, owner: owner, seq: seq}); !ok || c != want {
@@ -65,9 +65,9 @@ func row(kinds string, first int32) []contender {
 	for i, kind := range strings.Fields(kinds) {
 		// In another order than that of their creation.
 		names = append([]string{fmt.Sprintf("%s-%016x-o%d-%010d", kind, 1, i, seq)}, names...)
-		seq++ // wraps round
+		seq++
 	}
-	return parseNames(append(names, "foreign"))
+	return parseNames(names)
 }
 
 func TestHoldersAndAhead(t *testing.T) {
@@ -89,7 +89,7 @@ func TestHoldersAndAhead(t *testing.T) {
 		{"x3 x3 x3 x3 x3", 3, "o1 o2 o3"},
 		{"x3 x1", 1, "o0"},
 	} {
-		for _, first := range []int32{0, math.MaxInt32 - 1, math.MaxInt32} {
+		for _, first := range []int32{0, math.MaxInt32 - 5} {
 			list := row(c.kinds, first)
 			n := holders(list)
 			if n != c.holders {

@@ -3,6 +3,7 @@ package zklock
 import (
 	"crypto/tls"
 	"fmt"
+	"log/slog"
 	"net"
 	"slices"
 	"strings"
@@ -38,12 +39,15 @@ type Options struct {
 	// read, write, create and delete them. Defaults to all rights for the user of
 	// Auth, or for everybody if there is none.
 	ACL []zk.ACL
-	// Dial connects to a server, within the time-out. Defaults to
+	// Dial connects to a server. It may be called concurrently. Defaults to
 	// [net.DialTimeout].
 	Dial func(network, address string, timeout time.Duration) (net.Conn, error)
 	// TLS speaks TLS over what Dial returns. A ServerName that is empty is that of
 	// the address. Defaults to nil: plain TCP.
 	TLS *tls.Config
+	// Logger receives a warning when fencing tokens restart because ZooKeeper
+	// lost data. Defaults to [slog.Default].
+	Logger *slog.Logger
 }
 
 const (
@@ -53,6 +57,7 @@ const (
 	defaultRoot           = "/dlm"
 	maxPathLen            = 256
 	defaultPort           = "2181"
+	maxACLBytes           = 64 << 10
 	maxServers            = 64
 )
 
@@ -106,11 +111,14 @@ func (o *Options) withDefaults() (Options, error) {
 	const needed = zk.PermRead | zk.PermWrite | zk.PermCreate | zk.PermDelete
 	for i, a := range opts.ACL {
 		if a.Scheme == "" || a.Perms == 0 || a.Perms&^zk.PermAll != 0 {
-			return opts, invalidf("Options.ACL[%d] is %+v, must have a scheme and rights of zk.PermAll", i, a)
+			return opts, invalidf("Options.ACL[%d] is %+v, must have a scheme and permissions within zk.PermAll", i, a)
 		}
 	}
 	if !slices.ContainsFunc(opts.ACL, func(a zk.ACL) bool { return a.Perms&needed == needed }) {
-		return opts, invalidf("Options.ACL gives nobody the rights to read, write, create and delete")
+		return opts, invalidf("Options.ACL gives nobody permission to read, write, create and delete")
+	}
+	if n := size([]any{&zk.CreateRequest{Acl: opts.ACL}}); n > maxACLBytes {
+		return opts, invalidf("Options.ACL has %d bytes, must have at most %d to fit in jute.maxbuffer", n, maxACLBytes)
 	}
 	if opts.Dial == nil {
 		opts.Dial = net.DialTimeout
@@ -126,7 +134,7 @@ func checkPath(field, path string) error {
 	case !strings.HasPrefix(path, "/") || len(path) < 2 || strings.HasSuffix(path, "/"):
 		return invalidf("%s is %q, must begin with a slash and not end with one", field, path)
 	case !utf8.ValidString(path) || strings.ContainsFunc(path, func(r rune) bool {
-		return unicode.IsControl(r) || r >= 0xd800 && r <= 0xf8ff || r >= 0xfff0 && r <= 0xffff
+		return unicode.IsControl(r) || r >= 0xd800 && r <= 0xf8ff || r >= 0xfff0
 	}):
 		return invalidf("%s is %q, must be UTF-8 that ZooKeeper allows in paths", field, path)
 	}
@@ -136,7 +144,7 @@ func checkPath(field, path string) error {
 		}
 	}
 	if path == "/zookeeper" || strings.HasPrefix(path, "/zookeeper/") {
-		return invalidf("%s is %q, which ZooKeeper keeps for itself", field, path)
+		return invalidf("%s is %q, which ZooKeeper reserves", field, path)
 	}
 	return nil
 }

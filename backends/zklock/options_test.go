@@ -2,6 +2,7 @@ package zklock_test
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -30,6 +31,8 @@ func TestBadOptions(t *testing.T) {
 		{"h", zklock.Options{Root: "/a\x00"}, "Options.Root"},
 		{"h", zklock.Options{Root: "/zookeeper/locks"}, "Options.Root"},
 		{"h", zklock.Options{Root: "/" + strings.Repeat("a", 256)}, "at most 256"},
+		{"h", zklock.Options{Root: "/\U0001F512"}, "Options.Root"},
+		{"h", zklock.Options{ACL: slices.Repeat(zk.WorldACL(zk.PermAll), 50_000)}, "jute.maxbuffer"},
 		{"h", zklock.Options{Chroot: "app"}, "Options.Chroot"},
 		{"h", zklock.Options{Auth: "name"}, "Options.Auth"},
 		{"h", zklock.Options{Auth: ":password"}, "Options.Auth"},

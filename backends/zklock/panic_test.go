@@ -1,14 +1,18 @@
 package zklock
 
 import (
+	"net"
 	"strings"
 	"testing"
+	"time"
 )
 
 // unreached returns a backend whose server there is not.
 func unreached(t *testing.T) *Backend {
 	t.Helper()
-	b, err := New([]string{"127.0.0.1:1"}, nil)
+	b, err := New([]string{"127.0.0.1:1"}, &Options{
+		Dial: func(string, string, time.Duration) (net.Conn, error) { return nil, net.ErrClosed },
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,7 +14,9 @@ import (
 
 // Release implements [driver.Backend].
 func (b *Backend) Release(ctx context.Context, lease driver.Lease) error {
-	_, err := withRecord(ctx, b, lease.Key, lease.Owner, func(s *session, r *record) (struct{}, error) {
+	id := recordID{lease.Key, lease.Owner}
+	pick := func(*record) (*slot, error) { return b.slotOf(id), nil }
+	_, err := withRecord(ctx, b, id, pick, func(s *session, r *record) (struct{}, error) {
 		return struct{}{}, b.release(ctx, s, r, &lease)
 	})
 	return err
@@ -66,14 +68,14 @@ func (b *Backend) withdraw(ctx context.Context, s *session, l *driver.Lease) err
 		return err
 	}
 	for _, c := range snap.list {
-		if c.owner != l.Owner {
+		if c.unknown || c.owner != l.Owner {
 			continue
 		}
 		if err := alive(ctx); err != nil {
 			return err
 		}
 		path := b.path(l.Key, c.name)
-		if err := b.remove(s, l.Key, path, snap.total == 1); err != nil && !errors.Is(err, zk.ErrNoNode) {
+		if err := b.remove(s, l.Key, path, len(snap.list) == 1); err != nil && !errors.Is(err, zk.ErrNoNode) {
 			return classify(err, path)
 		}
 	}
@@ -201,6 +203,6 @@ func (b *Backend) settle(ctx context.Context, s *session, r *record) error {
 		return nil
 	}
 	r.s, r.name, r.mode, r.limit, r.token, r.unsure = s, found.name, found.mode, found.limit, stat.Czxid, false
-	r.alone = snap.total == 1
+	r.alone = len(snap.list) == 1
 	return nil
 }

@@ -1,9 +1,12 @@
 package zklock
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"strings"
 	"time"
 
 	"github.com/go-zookeeper/zk"
@@ -16,9 +19,10 @@ import (
 // another one by itself and send under it what was meant for the first, so it is
 // closed, and the backend opens the next one.
 //
-// All fields but b, servers and quit are guarded by Backend.mu.
+// All fields but b, slot and quit are guarded by Backend.mu.
 type session struct {
 	b    *Backend
+	slot *slot
 	conn *zk.Conn
 	// events gets what handle gets too; it is closed at the very end.
 	events <-chan zk.Event
@@ -34,6 +38,15 @@ type session struct {
 	fault   error // that calls need not wait for a connection
 	over    bool
 	lastErr error
+	// downSince is when the established session lost its connection, or zero.
+	downSince time.Time
+	// tokenFloor is Backend.lastToken at the time the session was opened.
+	tokenFloor int64
+
+	// maintaining is set while background requests are in flight. lastProgress is
+	// when they started, or when a write was last acknowledged.
+	maintaining  bool
+	lastProgress time.Time
 
 	// The session was alive at the leader when it was made, or taken over by a
 	// server, which was after this.
@@ -58,23 +71,24 @@ type hello struct {
 	id      int64
 }
 
-// openSession starts a session. Backend.mu is held, so that no event is handled
+// openSession starts a session in a slot. Backend.mu is held, so that no event is handled
 // before the fields are set.
-func (b *Backend) openSession() (*session, error) {
+func (b *Backend) openSession(sl *slot) error {
 	s := &session{
 		b: b, quit: make(chan struct{}), changed: make(chan struct{}), timeout: b.opts.SessionTimeout,
 		watches: make(map[string]*watch), views: make(map[string]*view), flights: make(map[string]*flights),
-		authed: b.opts.Auth == "",
+		authed: b.opts.Auth == "", slot: sl, tokenFloor: b.lastToken,
 	}
 	conn, events, err := zk.Connect(b.servers, b.opts.SessionTimeout,
 		zk.WithLogger(silence{}), zk.WithLogInfo(false), zk.WithEventCallback(s.handle),
 		zk.WithHostProvider(&rotation{over: s.quit}), zk.WithDialer(s.dial))
 	if err != nil {
-		return nil, invalidf("%v", err)
+		return invalidf("%v", err)
 	}
 	s.conn, s.events = conn, events
 	s.shared = newSharer(s.commit)
-	return s, nil
+	sl.session = s
+	return nil
 }
 
 // handle takes an event of the client, in order with its answers.
@@ -88,7 +102,8 @@ func (s *session) handle(e zk.Event) {
 	switch {
 	case e.Type == zk.EventSession && e.State == zk.StateHasSession:
 		s.id, s.timeout, s.base = s.dialing.id, s.dialing.timeout, s.dialing.began
-		s.failures, s.lastErr = 0, nil
+		s.failures, s.lastErr, s.downSince = 0, nil, time.Time{}
+		s.lastProgress = time.Now()
 		for _, w := range s.watches {
 			w.armed = false // the client sets them again, but not before other requests
 		}
@@ -103,6 +118,9 @@ func (s *session) handle(e zk.Event) {
 		}
 	case e.Type == zk.EventSession && e.State == zk.StateDisconnected:
 		s.up = false
+		if s.id != 0 && s.downSince.IsZero() {
+			s.downSince = time.Now()
+		}
 	case e.Type == zk.EventSession && e.State == zk.StateExpired:
 		b.expired(s)
 	case e.Type == zk.EventNodeDeleted:
@@ -151,7 +169,7 @@ func (s *session) change() {
 // The mutex is held.
 func (b *Backend) expired(s *session) {
 	b.end(s)
-	for _, r := range b.records {
+	for r := range s.slot.records {
 		if r.s != s {
 			continue
 		}
@@ -165,10 +183,10 @@ func (b *Backend) expired(s *session) {
 		}
 		b.forget(r) // nobody comes for what is lost
 	}
-	if b.session == s && !b.ended {
+	if s.slot.session == s && !b.ended {
 		// It cannot fail, as the servers are the same.
-		if next, err := b.openSession(); err == nil {
-			b.session = next
+		if err := b.openSession(s.slot); err == nil {
+			s.slot.session.lastErr = s.lastErr
 		}
 	}
 	s.change()
@@ -200,14 +218,17 @@ func (b *Backend) end(s *session) {
 }
 
 // ready waits for a session that is connected.
-func (b *Backend) ready(ctx context.Context) (*session, error) {
+func (b *Backend) ready(ctx context.Context, sl *slot) (*session, error) {
 	for {
 		b.mu.Lock()
 		if b.ended {
 			b.mu.Unlock()
 			return nil, driver.ErrClosed
 		}
-		s := b.session
+		if sl.removed {
+			sl = b.primary
+		}
+		s := sl.session
 		if s.up || s.fault != nil {
 			defer b.mu.Unlock()
 			return s, s.fault
@@ -220,11 +241,50 @@ func (b *Backend) ready(ctx context.Context) (*session, error) {
 		case <-ctx.Done():
 			b.mu.Lock()
 			defer b.mu.Unlock()
-			if s.lastErr != nil {
-				return nil, fmt.Errorf("%w: zklock: not connected: %w: %w", driver.ErrNotApplied, s.lastErr, ctx.Err())
-			}
-			return nil, fmt.Errorf("%w: zklock: not connected: %w", driver.ErrNotApplied, ctx.Err())
+			return nil, fmt.Errorf("%w: zklock: %w: %w", driver.ErrNotApplied, s.outage(), ctx.Err())
 		}
+	}
+}
+
+// outage describes why the session has no connection. The mutex is held.
+func (s *session) outage() error {
+	if s.lastErr == nil {
+		return &driver.UnreachableError{Err: fmt.Errorf("not connected to %s", strings.Join(s.b.servers, ", "))}
+	}
+	return &driver.UnreachableError{Err: fmt.Errorf("not connected: %w", s.lastErr)}
+}
+
+// withOutage adds the connection failure, if there is one, to a context's error.
+func (b *Backend) withOutage(err error) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, sl := range b.slots {
+		if !sl.session.up {
+			return fmt.Errorf("%w: %w", sl.session.outage(), err)
+		}
+	}
+	return err
+}
+
+// observeToken logs a warning if a new token shows that the ensemble lost data.
+// It compares only with tokens from before the session, because concurrent
+// calls finish in any order.
+func (s *session) observeToken(token int64) {
+	b := s.b
+	b.mu.Lock()
+	floor := s.tokenFloor
+	if token <= floor {
+		b.lastToken = 0
+		for _, sl := range b.slots {
+			sl.session.tokenFloor = 0
+		}
+	}
+	b.lastToken = max(b.lastToken, token)
+	b.mu.Unlock()
+	if token <= floor {
+		cmp.Or(b.opts.Logger, slog.Default()).Warn(
+			"zklock: fencing tokens restarted because ZooKeeper lost data; reset the tokens stored in fenced resources",
+			"token", token, "previous", floor, "root", b.root)
 	}
 }
 
@@ -234,7 +294,7 @@ func (b *Backend) ready(ctx context.Context) (*session, error) {
 func (b *Backend) proven(s *session, sent time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.mindingSince = time.Now() // a server that answers writes does not hang
+	s.lastProgress = time.Now() // a server that answers writes does not hang
 	n := len(s.proofs)
 	if n > 0 && !sent.After(s.proofs[n-1]) {
 		return

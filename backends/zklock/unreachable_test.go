@@ -37,6 +37,7 @@ func serve(t *testing.T, f func(net.Conn)) string {
 }
 
 func TestServersThatDoNotServe(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name string
 		f    func(net.Conn)

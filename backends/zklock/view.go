@@ -1,6 +1,8 @@
 package zklock
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"slices"
 
@@ -9,20 +11,17 @@ import (
 
 // snapshot is what the nodes of a key were at one time. It is not changed.
 type snapshot struct {
-	list    []contender
-	total   int    // foreign nodes included
-	guard   string // one of them, or empty
-	version int32  // of the parent's data, or noParent
-	czxid   int64  // of the parent
-	pzxid   int64  // of the last change to its children
+	noParent bool
+	list     []contender
+	version  int32 // of the parent's data
+	nextSeq  int32 // sequence number of the next child
+	czxid    int64 // of the parent
+	pzxid    int64 // of the last change to its children
 }
 
-const (
-	noParent = -2
-	// worthKeeping is from how many nodes on it is better to ask first whether they
-	// have changed.
-	worthKeeping = 16
-)
+// worthKeeping is the queue length from which checking for a change is cheaper
+// than listing the queue again.
+const worthKeeping = 16
 
 // view is what we know of the nodes of a key: all that are there and were made up
 // to a version of the parent's data, in order, and perhaps some that have gone.
@@ -30,10 +29,11 @@ const (
 // A node never gets a new one before it. So a node of ours that is in the list may
 // be judged by it at any time: what is left out has gone, and if others have too,
 // the node is the closer to the head for it. Nodes that were made since stand
-// behind it. It is forgotten with the connection.
+// behind it. It is forgotten with the connection. It never contains an unordered
+// node: such names can repeat, and their creation may leave pzxid unchanged.
 type view struct {
 	list    []contender
-	others  int   // foreign nodes
+	nextSeq int32 // sequence number of the next child
 	version int32 // of the parent's data
 	czxid   int64 // of the parent
 	pzxid   int64 // of the last change to its children that we know the number of
@@ -59,17 +59,18 @@ func (v *view) drop(name string) {
 func (s *session) created(key string, me contender, stat *zk.Stat, epoch int) bool {
 	v := s.views[key]
 	switch {
-	case epoch != s.epoch || s.over:
+	case epoch != s.epoch || s.over || me.unordered():
 		return false
 	case stat.NumChildren == 0:
 		s.views[key] = &view{
-			list: []contender{me}, version: stat.Version, czxid: stat.Czxid, pzxid: stat.Mzxid, exact: true,
+			list: []contender{me}, nextSeq: me.seq + 1, version: stat.Version, czxid: stat.Czxid, pzxid: stat.Mzxid, exact: true,
 		}
 		return true
-	case v != nil && v.czxid == stat.Czxid && stat.Version == v.version+1 && int(stat.NumChildren) == len(v.list)+v.others:
-		// Each creation raises the version by one: there was no other, and as many
+	case v != nil && v.czxid == stat.Czxid && me.seq == v.nextSeq && int(stat.NumChildren) == len(v.list):
+		// Each creation raises the counter by one: there was no other, and as many
 		// are there as we know of.
 		v.list, v.version, v.pzxid, v.exact = append(v.list, me), stat.Version, stat.Mzxid, true
+		v.nextSeq++
 		return true
 	}
 	return false
@@ -81,12 +82,12 @@ func (s *session) keep(key string, snap *snapshot, epoch int) {
 	v := s.views[key]
 	switch {
 	case epoch != s.epoch || s.over || s.b.keys[key] == nil:
-	case snap.version == noParent:
+	case snap.noParent || slices.ContainsFunc(snap.list, contender.unordered):
 		delete(s.views, key)
 	case v != nil && (v.czxid > snap.czxid || v.czxid == snap.czxid && (v.pzxid > snap.pzxid || v.pzxid == snap.pzxid && !v.exact)):
 	default:
 		s.views[key] = &view{
-			list: slices.Clone(snap.list), others: snap.total - len(snap.list),
+			list: slices.Clone(snap.list), nextSeq: snap.nextSeq,
 			version: snap.version, czxid: snap.czxid, pzxid: snap.pzxid, exact: true,
 		}
 	}
@@ -98,7 +99,7 @@ func (s *session) look(key string, ask bool) (*snapshot, error) {
 	path := s.b.parent(key)
 	s.b.mu.Lock()
 	v, epoch := s.views[key], s.epoch
-	ask = ask && v != nil && v.exact && len(v.list)+v.others >= worthKeeping
+	ask = ask && v != nil && v.exact && len(v.list) >= worthKeeping
 	s.b.mu.Unlock()
 	if ask {
 		stat, ok, err := s.stat(path)
@@ -107,36 +108,49 @@ func (s *session) look(key string, ask bool) (*snapshot, error) {
 		}
 		s.b.mu.Lock()
 		v := s.views[key]
-		if ok && epoch == s.epoch && v != nil && v.exact && stat.Czxid == v.czxid && stat.Pzxid == v.pzxid && len(v.list) > 0 {
+		if ok && epoch == s.epoch && v != nil && v.exact && stat.Czxid == v.czxid && stat.Pzxid == v.pzxid && int(stat.NumChildren) == len(v.list) {
 			defer s.b.mu.Unlock()
 			v.version = stat.Version
 			return &snapshot{
-				list: slices.Clone(v.list), total: len(v.list) + v.others, guard: v.list[len(v.list)-1].name,
+				list: slices.Clone(v.list), nextSeq: v.nextSeq,
 				version: v.version, czxid: v.czxid, pzxid: v.pzxid,
 			}, nil
 		}
 		s.b.mu.Unlock()
 	}
-	names, stat, err := s.conn.Children(path)
-	snap := &snapshot{version: noParent}
-	switch {
-	case errors.Is(err, zk.ErrNoNode):
-	case err != nil:
-		return nil, classify(err, path)
-	default:
-		snap = &snapshot{
-			list: parseNames(names), total: len(names), version: stat.Version, czxid: stat.Czxid, pzxid: stat.Pzxid,
-		}
-		if n := len(snap.list); n > 0 {
-			snap.guard = snap.list[n-1].name
-		} else if len(names) > 0 {
-			snap.guard = names[0]
-		}
+	snap, err := s.readQueue(key)
+	if err != nil {
+		return nil, err
 	}
 	s.b.mu.Lock()
 	defer s.b.mu.Unlock()
 	s.keep(key, snap, epoch)
 	return snap, nil
+}
+
+// readQueue lists the nodes of a key in order of creation.
+func (s *session) readQueue(key string) (*snapshot, error) {
+	path := s.b.parent(key)
+	names, stat, err := s.conn.Children(path)
+	if errors.Is(err, zk.ErrNoNode) {
+		return &snapshot{noParent: true}, nil
+	}
+	if err != nil {
+		return nil, classify(err, path)
+	}
+	list := parseNames(names)
+	if slices.ContainsFunc(list, contender.unordered) {
+		// Several calls may share this read, so no caller's context applies.
+		entries, err := s.statAll(context.Background(), key, list)
+		if err != nil {
+			return nil, err
+		}
+		slices.SortFunc(entries, func(a, b entry) int { return cmp.Compare(a.stat.Czxid, b.stat.Czxid) })
+		list = contenders(entries)
+	}
+	// Cversion counts creations and deletions; the child counter only creations.
+	nextSeq := int32(uint32(stat.Cversion+stat.NumChildren) / 2)
+	return &snapshot{list: list, version: stat.Version, nextSeq: nextSeq, czxid: stat.Czxid, pzxid: stat.Pzxid}, nil
 }
 
 // flight is a look at a key that several calls share.

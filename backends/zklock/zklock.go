@@ -11,18 +11,19 @@ import (
 	"github.com/go-dlm/dlm/driver"
 )
 
-// Backend keeps locks in ZooKeeper. It has a session of its own there, and opens
-// another one when that has expired. It is safe for concurrent use.
+// Backend stores locks in ZooKeeper. It opens its own sessions and replaces them
+// when they expire. It is safe for concurrent use.
 type Backend struct {
 	servers []string
 	opts    Options
 	root    string // with the chroot
+	primary *slot  // serves calls that do not concern a node of this backend
 	closed  chan struct{}
 	wg      sync.WaitGroup
 
 	mu        sync.Mutex
 	ended     bool
-	session   *session
+	slots     []*slot // the primary slot comes first
 	records   map[recordID]*record
 	keys      map[string]*keyState
 	listeners map[string]*listener
@@ -30,9 +31,7 @@ type Backend struct {
 	// minded is when the minder last looked; stalled when it last came late, and
 	// the process may have been stopped.
 	minded, stalled time.Time
-	minding         bool // it has made requests
-	// mindingSince is when it began to, or when a write was answered since.
-	mindingSince time.Time
+	lastToken       int64 // the highest token issued through this backend
 	// The server's clock showed serverTime at the time serverSeen.
 	serverTime, serverSeen time.Time
 }
@@ -48,7 +47,7 @@ var (
 type recordID struct{ key, owner string }
 
 // record is what is known of one owner on one key. Calls for it take turns, also
-// those that were given up: so none of them arrives behind a withdrawal.
+// those that were request abandoned: so none of them arrives behind a withdrawal.
 type record struct {
 	recordID
 	turn  chan struct{} // filled by whoever has the turn
@@ -57,6 +56,7 @@ type record struct {
 	// What follows is guarded by Backend.mu, and changed by who has the turn, or
 	// when the node is gone.
 
+	slot  *slot    // where space for the node is reserved, or nil
 	s     *session // whose the node is
 	name  string   // of the node, or empty
 	mode  driver.Mode
@@ -122,7 +122,7 @@ func New(servers []string, opts *Options) (*Backend, error) {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.session, err = b.openSession(); err != nil {
+	if b.primary, err = b.addSlot(); err != nil {
 		return nil, err
 	}
 	b.wg.Go(b.mind)
@@ -155,14 +155,16 @@ func (b *Backend) Properties() driver.Properties {
 	}
 }
 
-// Close implements [driver.Backend]. It ends the session, and with it all grants
+// Close implements [driver.Backend]. It ends the sessions, and with them all grants
 // and tickets.
 func (b *Backend) Close() error {
 	b.mu.Lock()
 	if !b.ended {
 		b.ended = true
 		close(b.closed)
-		b.end(b.session)
+		for _, sl := range b.slots {
+			b.end(sl.session)
+		}
 	}
 	b.mu.Unlock()
 	b.wg.Wait()
@@ -213,7 +215,7 @@ func detached[T any](ctx context.Context, b *Backend, f func() (T, error)) (T, e
 		}
 		return a.value, a.err
 	case <-ctx.Done():
-		return none, fmt.Errorf("zklock: %w: %w", errNoReply, ctx.Err())
+		return none, fmt.Errorf("zklock: %w: %w", errNoReply, b.withOutage(ctx.Err()))
 	case <-b.closed:
 		return none, driver.ErrClosed
 	}
@@ -222,18 +224,19 @@ func detached[T any](ctx context.Context, b *Backend, f func() (T, error)) (T, e
 // alive says whether a call may make its next request.
 func alive(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
-		return fmt.Errorf("zklock: given up: %w", err)
+		return fmt.Errorf("zklock: request abandoned: %w", err)
 	}
 	return nil
 }
 
-// withRecord runs f when it is the owner's turn.
-func withRecord[T any](ctx context.Context, b *Backend, key, owner string, f func(s *session, r *record) (T, error)) (T, error) {
+// withRecord runs f when it is the owner's turn, on the session of the slot that
+// pick returns.
+func withRecord[T any](ctx context.Context, b *Backend, id recordID, pick func(*record) (*slot, error), f func(s *session, r *record) (T, error)) (T, error) {
 	var none T
 	if err := b.enter(ctx); err != nil {
 		return none, err
 	}
-	r := b.use(recordID{key, owner})
+	r := b.use(id)
 	select {
 	case r.turn <- struct{}{}:
 	default:
@@ -241,13 +244,17 @@ func withRecord[T any](ctx context.Context, b *Backend, key, owner string, f fun
 		case r.turn <- struct{}{}:
 		case <-ctx.Done():
 			b.leave(r)
-			return none, fmt.Errorf("%w: zklock: an earlier request is not answered: %w", driver.ErrNotApplied, ctx.Err())
+			return none, fmt.Errorf("%w: zklock: an earlier request is still pending: %w", driver.ErrNotApplied, b.withOutage(ctx.Err()))
 		case <-b.closed:
 			b.leave(r)
 			return none, driver.ErrClosed
 		}
 	}
-	s, err := b.ready(ctx)
+	var s *session
+	sl, err := pick(r)
+	if err == nil {
+		s, err = b.ready(ctx, sl)
+	}
 	if err != nil {
 		<-r.turn
 		b.leave(r)
@@ -297,17 +304,20 @@ func (b *Backend) forget(r *record) {
 		return
 	}
 	delete(b.records, r.recordID)
+	r.unreserve()
 	k := b.keys[r.key]
 	if k.records--; k.records == 0 {
 		delete(b.keys, r.key)
-		delete(b.session.views, r.key)
+		for _, sl := range b.slots {
+			delete(sl.session.views, r.key)
+		}
 	}
 }
 
 // Acquire implements [driver.Backend].
 func (b *Backend) Acquire(ctx context.Context, req driver.Request) (driver.Lease, error) {
 	a := acquisition{ctx: ctx, b: b, req: req, start: time.Now()}
-	return withRecord(ctx, b, req.Key, req.Owner, func(s *session, r *record) (driver.Lease, error) {
+	return withRecord(ctx, b, recordID{req.Key, req.Owner}, b.reserve, func(s *session, r *record) (driver.Lease, error) {
 		a.s, a.r = s, r
 		lease, err := a.run()
 		return lease, a.outcome(err)
