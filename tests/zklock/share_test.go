@@ -17,12 +17,11 @@ import (
 
 // Where new locks are refused for a quota, the others are released all the same.
 func TestReleasesBesideRefusals(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, servers.StartZooKeeper(t, &servers.ZooKeeperConfig{Settings: []string{"enforceQuota=true"}}))
-	b, tap := r.open(patience)
+	r := onSharedServer(t)
+	b, tap := r.open(longSession)
 	leases := make([]driver.Lease, 30)
 	for i := range leases {
-		leases[i] = r.grant(b, request(fmt.Sprint("held", i), "o"))
+		leases[i] = r.Granted(b, request(fmt.Sprint("held", i), "o"))
 	}
 	quota := path.Join("/zookeeper/quota", r.root)
 	for _, node := range [][2]string{
@@ -34,18 +33,18 @@ func TestReleasesBesideRefusals(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	tap.all(func(p *servers.Proxy) { p.Delay(servers.Down, 10*time.Millisecond) }) // so that calls meet
+	tap.Apply(func(p *servers.Proxy) { p.Delay(servers.Down, 10*time.Millisecond) }) // so that calls meet
 	var wg sync.WaitGroup
 	for i, lease := range leases {
 		wg.Go(func() {
-			lease, err := b.Acquire(r.within(patience), request(fmt.Sprint("new", i), "o"))
+			lease, err := b.Acquire(r.Ctx(), request(fmt.Sprint("new", i), "o"))
 			refused, ok := errors.AsType[*zklock.ServerError](err)
 			if !ok || refused.Problem != zklock.ProblemQuota || !errors.Is(err, driver.ErrNotApplied) {
 				t.Errorf("%+v, %v, want a refusal for the quota", lease, err)
 			}
 		})
 		wg.Go(func() {
-			if err := b.Release(r.within(patience), lease); err != nil {
+			if err := b.Release(r.Ctx(), lease); err != nil {
 				t.Error(err)
 			}
 		})

@@ -9,16 +9,17 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/zklock"
+	"github.com/go-dlm/dlm/tests/rig"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
 // Over TLS locks are handed on and losses are told; who does not trust the server,
 // or speaks TLS where it does not, gets no further.
 func TestOverTLS(t *testing.T) {
-	t.Parallel()
 	z := servers.StartZooKeeper(t, &servers.ZooKeeperConfig{TLS: true})[0]
+	t.Parallel()
 	manager := func(addr string, config *tls.Config) *dlm.Manager {
-		m, err := zklock.NewLockManager([]string{addr}, nil, &zklock.Options{SessionTimeout: session, TLS: config})
+		m, err := zklock.NewLockManager([]string{addr}, nil, &zklock.Options{SessionTimeout: longSession, TLS: config})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -41,16 +42,17 @@ func TestOverTLS(t *testing.T) {
 		if l, err := m.AcquireLock(within(2*time.Second), "k", session); err == nil || errors.Is(err, dlm.ErrHeld) {
 			t.Errorf("%s: %v, %v", name, l, err)
 		}
+		_ = m.Close(within(time.Second)) // stops the failing handshakes
 	}
 	a, b := manager(z.SecureAddr(), z.TLSConfig()), manager(z.SecureAddr(), z.TLSConfig())
-	first, err := a.AcquireLock(within(patience), "k", session)
+	first, err := a.AcquireLock(within(rig.Timeout), "k", session)
 	if err != nil {
 		t.Fatal(err)
 	}
 	got := make(chan *dlm.Lock, 1)
 	go func() {
 		defer close(got)
-		l, err := b.AcquireLock(within(patience), "k", session)
+		l, err := b.AcquireLock(within(rig.Timeout), "k", session)
 		if err != nil {
 			t.Error(err)
 			return
@@ -58,7 +60,7 @@ func TestOverTLS(t *testing.T) {
 		got <- l
 	}()
 	for {
-		info, err := a.GetLock(within(patience), "k")
+		info, err := a.GetLock(within(rig.Timeout), "k")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -66,7 +68,7 @@ func TestOverTLS(t *testing.T) {
 			break
 		}
 	}
-	if err := first.Release(within(patience)); err != nil {
+	if err := first.Release(within(rig.Timeout)); err != nil {
 		t.Fatal(err)
 	}
 	second := <-got
@@ -79,7 +81,7 @@ func TestOverTLS(t *testing.T) {
 	z.Kill()
 	select {
 	case <-second.Done():
-	case <-time.After(session + time.Second):
+	case <-time.After(rig.Timeout):
 		t.Error("the loss was not told")
 	}
 }
