@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -42,12 +43,13 @@ var schemaText string
 // schemaNames finds in it what depends on the options.
 var schemaNames = regexp.MustCompile(`'dlm\.[a-z_0-9]+'|\bdlm\.([a-z_0-9]+)|'dlm'|SCHEMA dlm\b|INDEX IF NOT EXISTS ([a-z_]+)`)
 
-// SchemaSQL returns the statements that make the tables and functions, for tools
-// that carry out migrations. They are several statements, may be carried out
-// again, and are to be one transaction. Nil options mean the defaults; of the
-// options, Schema and Prefix matter. Where locks are in use already, set lock_timeout to
-// a second or so in that transaction, and repeat it if it fails: to change a table it
-// waits for whoever reads that, such as a backup, and all locks wait behind it.
+// SchemaSQL returns the statements that create or upgrade the tables and functions,
+// for a migration tool. They are idempotent; run them in one transaction. Of the
+// options, only Schema and Prefix are used; nil means the defaults.
+//
+// If locks are in use, set lock_timeout to about one second and retry on failure.
+// Otherwise the migration waits for long readers such as a backup, and all locks wait
+// behind it.
 func SchemaSQL(opts *Options) (string, error) {
 	o, err := opts.withDefaults()
 	if err != nil {
@@ -56,20 +58,33 @@ func SchemaSQL(opts *Options) (string, error) {
 	return o.schema(), nil
 }
 
+// schemaMatches returns the positions of schemaNames in schemaText.
+var schemaMatches = sync.OnceValue(func() [][]int { return schemaNames.FindAllStringIndex(schemaText, -1) })
+
 func (o *Options) schema() string {
-	return schemaNames.ReplaceAllStringFunc(schemaText, func(s string) string {
-		switch {
-		case s == "'dlm'":
-			return literal(quote(o.Schema))
-		case strings.HasPrefix(s, "'"):
-			return literal(o.name(strings.Trim(strings.TrimPrefix(s, "'dlm."), "'")))
-		case strings.HasPrefix(s, "SCHEMA"):
-			return "SCHEMA " + quote(o.Schema)
-		case strings.HasPrefix(s, "INDEX"):
-			return "INDEX IF NOT EXISTS " + quote(o.Prefix+s[strings.LastIndexByte(s, ' ')+1:])
-		}
-		return o.name(strings.TrimPrefix(s, "dlm."))
-	})
+	var text strings.Builder
+	end := 0
+	for _, match := range schemaMatches() {
+		text.WriteString(schemaText[end:match[0]])
+		end = match[1]
+		text.WriteString(o.rename(schemaText[match[0]:end]))
+	}
+	return text.String() + schemaText[end:]
+}
+
+// rename applies Schema and Prefix to a match of schemaNames.
+func (o *Options) rename(s string) string {
+	switch {
+	case s == "'dlm'":
+		return literal(quote(o.Schema))
+	case strings.HasPrefix(s, "'"):
+		return literal(o.name(strings.Trim(strings.TrimPrefix(s, "'dlm."), "'")))
+	case strings.HasPrefix(s, "SCHEMA"):
+		return "SCHEMA " + quote(o.Schema)
+	case strings.HasPrefix(s, "INDEX"):
+		return "INDEX IF NOT EXISTS " + quote(o.Prefix+s[strings.LastIndexByte(s, ' ')+1:])
+	}
+	return o.name(strings.TrimPrefix(s, "dlm."))
 }
 
 // literal makes a text one of SQL.

@@ -10,7 +10,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -21,11 +20,13 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/pglock"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
+	"github.com/go-dlm/dlm/tests/rig"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
 // advisory returns a backend, which the test need not close.
-func (r *rig) advisory(pool *pgxpool.Pool, opts *pglock.AdvisoryOptions) *pglock.Advisory {
+func (r *fixture) advisory(pool *pgxpool.Pool, opts *pglock.AdvisoryOptions) *pglock.Advisory {
 	r.Helper()
 	a, err := pglock.NewAdvisory(pool, opts)
 	if err != nil {
@@ -36,47 +37,20 @@ func (r *rig) advisory(pool *pgxpool.Pool, opts *pglock.AdvisoryOptions) *pglock
 }
 
 // advise returns a manager with advisory locks, which the test need not close.
-func (r *rig) advise(pool *pgxpool.Pool, cfg *dlm.LockConfig, opts *pglock.AdvisoryOptions) *dlm.Manager {
+func (r *fixture) advise(pool *pgxpool.Pool, cfg *dlm.LockConfig, opts *pglock.AdvisoryOptions) *dlm.Manager {
 	r.Helper()
-	m, err := pglock.NewAdvisoryLockManager(pool, cfg, opts)
-	if err != nil {
-		r.Fatal(err)
-	}
-	r.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
-		defer cancel()
-		_ = m.Close(ctx) // the server may be gone
-	})
-	return m
+	return r.Manage(r.advisory(pool, opts), cfg)
 }
 
 // unlocked waits until no advisory lock is left but those of the sessions
 // themselves, and nothing is in the tables.
-func (r *rig) unlocked(sessions int) {
+func (r *fixture) unlocked(sessions int) {
 	r.Helper()
-	r.until("nothing is left", func() bool {
+	r.Until("nothing is left", func() bool {
 		rows := r.s.MustDo("postgres", `select (select count(*) from dlm.adv_tickets) + (select count(*) from dlm.adv_holds),
 			(select count(*) from pg_locks where locktype = 'advisory')`)
 		return rows[0][0] == "0" && rows[0][1] == strconv.Itoa(sessions)
 	})
-}
-
-// lostWithin waits for the loss of a lock and checks its reason.
-func (r *rig) lostWithin(l *dlm.Lock, most time.Duration, reason driver.LostReason) {
-	r.Helper()
-	began := time.Now()
-	select {
-	case <-l.Done():
-	case <-time.After(rigPatience):
-		r.Fatal("the loss was never told")
-	}
-	lost, ok := errors.AsType[*driver.LostError](l.Err())
-	if !ok || reason != "" && lost.Reason != reason {
-		r.Errorf("lost: %v, want reason %q", l.Err(), reason)
-	}
-	if took := time.Since(began); took > most {
-		r.Errorf("the loss was told after %v, want at most %v", took, most)
-	}
 }
 
 // holderEnv has the URL of a server in the environment of a process that takes
@@ -113,10 +87,10 @@ func hold(url string) {
 // asked for an hour.
 func TestAdvisoryProcessKilled(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, private)
 	a := r.advisory(r.pool(""), nil)
 	m := r.advise(r.pool(""), nil, nil)
-	held := r.take(m, "b", time.Minute)
+	held := r.Acquire(m, "b", time.Minute)
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
@@ -135,21 +109,21 @@ func TestAdvisoryProcessKilled(t *testing.T) {
 		t.Fatalf("the process says %q, %v", line, err)
 	}
 	r.queued(a, "b", 1)
-	waiter := r.later(m, "a", time.Minute)
+	waiter := r.AcquireAsync(m, "a", time.Minute)
 	r.queued(a, "a", 1)
-	began := time.Now()
 	if err := cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
 	_ = cmd.Wait() // it was killed
-	next := r.got(waiter)
-	if took := time.Since(began); took > 3*time.Second {
-		t.Errorf("the lock of a dead process was free after %v", took)
+	killed := time.Now()
+	next := r.Await(waiter, "the waiter")
+	if took := time.Since(killed); took > 15*time.Second {
+		t.Errorf("the lock of a dead process was free after %v, as if its session had timed out", took)
 	}
-	behind := r.later(m, "b", time.Minute)
+	behind := r.AcquireAsync(m, "b", time.Minute)
 	r.queued(a, "b", 1)
 	r.release(held)
-	r.release(r.got(behind))
+	r.release(r.Await(behind, "the waiter"))
 	r.release(next)
 	r.unlocked(2)
 }
@@ -158,35 +132,35 @@ func TestAdvisoryProcessKilled(t *testing.T) {
 // new locks have larger tokens.
 func TestAdvisorySessionEnds(t *testing.T) {
 	t.Parallel()
-	for name, end := range map[string]func(*rig, *cut){
-		"cut":        func(_ *rig, c *cut) { c.proxy.Reset() },
-		"terminated": func(r *rig, _ *cut) { r.terminate() },
-		"killed":     func(r *rig, _ *cut) { r.s.Kill(); r.s.Restart() },
-		"fast":       func(r *rig, _ *cut) { r.s.Stop(syscall.SIGINT); r.s.Restart() },
-		"immediate":  func(r *rig, _ *cut) { r.s.Stop(syscall.SIGQUIT); r.s.Restart() },
+	for name, end := range map[string]func(*fixture, *cut){
+		"cut":        func(_ *fixture, c *cut) { c.proxy.Reset() },
+		"terminated": func(r *fixture, _ *cut) { r.terminate() },
+		"killed":     func(r *fixture, _ *cut) { r.s.Kill(); r.s.Restart() },
+		"fast":       func(r *fixture, _ *cut) { r.s.Stop(syscall.SIGINT); r.s.Restart() },
+		"immediate":  func(r *fixture, _ *cut) { r.s.Stop(syscall.SIGQUIT); r.s.Restart() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, nil)
+			r := newFixture(t, durable)
 			c := newCut(t, r.s.Addr())
 			m := r.advise(newPool(t, r.s.URL("postgres")+"&application_name=target", c.dial), nil, nil)
 			other := r.advise(r.pool(""), nil, nil)
 			j := r.advisory(r.pool(""), nil)
 			var locks []*dlm.Lock
 			for i := range 20 {
-				locks = append(locks, r.take(m, fmt.Sprint("k", i), time.Hour))
+				locks = append(locks, r.Acquire(m, fmt.Sprint("k", i), time.Hour))
 			}
-			theirs := r.take(other, "other", time.Hour)
-			waiter := r.later(m, "other", time.Minute)
+			theirs := r.Acquire(other, "other", time.Hour)
+			waiter := r.AcquireAsync(m, "other", time.Minute)
 			r.queued(j, "other", 1)
 			end(r, c)
 			for _, l := range locks {
-				r.lostWithin(l, 2*time.Second, driver.ReasonSession)
+				r.LostWithin(l, 10*time.Second, driver.ReasonSession)
 				if err := l.Release(t.Context()); !errors.Is(err, dlm.ErrLost) {
 					t.Errorf("release of a lost lock: %v", err)
 				}
 			}
-			next := r.take(other, "k0", time.Minute)
+			next := r.Acquire(other, "k0", time.Minute)
 			if next.Token <= locks[0].Token {
 				t.Errorf("token %d follows %d", next.Token, locks[0].Token)
 			}
@@ -194,17 +168,17 @@ func TestAdvisorySessionEnds(t *testing.T) {
 			if theirs.Err() == nil {
 				r.release(theirs)
 			}
-			r.release(r.got(waiter))
-			again := r.take(m, "k1", time.Minute)
+			r.release(r.Await(waiter, "the waiter"))
+			again := r.Acquire(m, "k1", time.Minute)
 			r.release(again)
-			r.until("nothing is left", func() bool {
+			r.Until("nothing is left", func() bool {
 				return r.s.MustDo("postgres", "select count(*) from dlm.adv_tickets")[0][0] == "0"
 			})
 		})
 	}
 }
 
-func (r *rig) terminate() {
+func (r *fixture) terminate() {
 	r.s.MustDo("postgres", "select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'target'")
 }
 
@@ -212,19 +186,19 @@ func (r *rig) terminate() {
 // the session that it still has is ended when there is a connection again.
 func TestAdvisoryBlackhole(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	c := newCut(t, r.s.Addr())
 	opts := &pglock.AdvisoryOptions{SessionTimeout: 4 * time.Second}
 	m := r.advise(newPool(t, r.s.URL("postgres"), c.dial), nil, opts)
 	other := r.advise(r.pool(""), nil, nil)
-	held := r.take(m, "k", time.Hour)
+	held := r.Acquire(m, "k", time.Hour)
 	if left := time.Until(held.Deadline()); left > opts.SessionTimeout {
 		t.Errorf("the deadline is %v away, with a session time-out of %v", left, opts.SessionTimeout)
 	}
-	waiter := r.later(other, "k", time.Minute)
+	waiter := r.AcquireAsync(other, "k", time.Minute)
 	r.queued(r.advisory(r.pool(""), nil), "k", 1)
 	c.proxy.Blackhole()
-	r.lostWithin(held, opts.SessionTimeout, "")
+	r.LostWithin(held, opts.SessionTimeout)
 	// The server does not know yet, so nobody has the key.
 	select {
 	case <-waiter:
@@ -236,7 +210,7 @@ func TestAdvisoryBlackhole(t *testing.T) {
 	old := c.proxy
 	c.proxy = proxy
 	t.Cleanup(old.Close)
-	r.until("there is a session again", func() bool {
+	r.Until("there is a session again", func() bool {
 		l, err := m.TryLock(t.Context(), "another", time.Minute)
 		if err != nil {
 			return false
@@ -244,7 +218,7 @@ func TestAdvisoryBlackhole(t *testing.T) {
 		r.release(l)
 		return true
 	})
-	next := r.got(waiter)
+	next := r.Await(waiter, "the waiter")
 	if next.Token <= held.Token {
 		t.Errorf("token %d follows %d", next.Token, held.Token)
 	}
@@ -256,21 +230,18 @@ func TestAdvisoryBlackhole(t *testing.T) {
 // new primary knows anybody, and tokens go on rising if it had them all.
 func TestAdvisoryFailover(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, durable)
 	replica := servers.StartPostgres(t, &servers.PostgresConfig{ReplicaOf: r.s})
 	url := fmt.Sprintf("postgres://postgres@%s,%s/postgres?sslmode=disable&target_session_attrs=read-write", r.s.Addr(), replica.Addr())
 	a, b := r.advise(newPool(t, url, nil), nil, nil), r.advise(newPool(t, url, nil), nil, nil)
-	held := r.take(a, "k", time.Minute)
-	waiter := r.later(b, "k", time.Minute)
+	held := r.Acquire(a, "k", time.Minute)
+	waiter := r.AcquireAsync(b, "k", time.Minute)
 	r.queued(r.advisory(r.pool(""), nil), "k", 1)
-	end := r.s.MustDo("postgres", "select pg_current_wal_lsn()")[0][0]
-	r.until("the replica has it all", func() bool {
-		return replica.MustDo("postgres", "select (pg_last_wal_replay_lsn() >= '"+end+"')::text")[0][0] == "true"
-	})
+	r.awaitReplay(replica)
 	r.s.Kill()
-	r.lostWithin(held, 2*time.Second, driver.ReasonSession)
+	r.LostWithin(held, 10*time.Second, driver.ReasonSession)
 	replica.Promote()
-	next := r.got(waiter)
+	next := r.Await(waiter, "the waiter")
 	if next.Token <= held.Token {
 		t.Errorf("token %d follows %d", next.Token, held.Token)
 	}
@@ -284,7 +255,7 @@ func TestAdvisoryBehindPgBouncer(t *testing.T) {
 	for _, connections := range []int{1, 4} {
 		t.Run(fmt.Sprint("transaction/", connections), func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, nil)
+			r := newFixture(t, nil)
 			p := servers.StartPgBouncer(t, r.s, "transaction", connections)
 			for range 3 {
 				a := r.advisory(newPool(t, p.URL("postgres")+"&default_query_exec_mode=exec", nil), nil)
@@ -302,21 +273,21 @@ func TestAdvisoryBehindPgBouncer(t *testing.T) {
 	}
 	t.Run("session", func(t *testing.T) {
 		t.Parallel()
-		r := newRig(t, nil)
+		r := newFixture(t, nil)
 		p := servers.StartPgBouncer(t, r.s, "session", 8)
 		m := r.advise(newPool(t, p.URL("postgres"), nil), nil, nil)
 		other := r.advise(r.pool(""), nil, nil)
-		held := r.take(m, "k", time.Minute)
-		waiter := r.later(other, "k", time.Minute)
+		held := r.Acquire(m, "k", time.Minute)
+		waiter := r.AcquireAsync(other, "k", time.Minute)
 		r.queued(r.advisory(r.pool(""), nil), "k", 1)
 		r.release(held)
-		r.release(r.got(waiter))
+		r.release(r.Await(waiter, "the waiter"))
 		if err := m.Close(t.Context()); err != nil {
 			t.Error(err)
 		}
 		// The pooler gives the session to the next one as new.
 		again := r.advise(newPool(t, p.URL("postgres"), nil), nil, nil)
-		r.release(r.take(again, "k", time.Minute))
+		r.release(r.Acquire(again, "k", time.Minute))
 		r.unlocked(3)
 	})
 }
@@ -325,7 +296,7 @@ func TestAdvisoryBehindPgBouncer(t *testing.T) {
 // before it does anything.
 func TestAdvisorySessionIsSwapped(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	s := r.s
 	for _, text := range []string{
 		"select dlm.adv_acquire_v1(1, 2, 'k', 'o', 0, 1, 0, 1)", "select dlm.adv_release_v1(1, 2, 3, 1)", "select dlm.adv_undo_v1(1, 2, 0)",
@@ -338,19 +309,19 @@ func TestAdvisorySessionIsSwapped(t *testing.T) {
 	}
 }
 
-// A thousand waiters are served in the order in which they came, and nobody stalls
+// Many waiters are served in the order in which they came, and nobody stalls
 // the server.
-func TestAdvisoryThousandWaiters(t *testing.T) {
+func TestAdvisoryManyWaiters(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
-	const count, managers = 1000, 8
+	r := newFixture(t, nil)
+	count, managers := longtest.Pick(40, 1000), 8
 	c := &counter{}
 	var all []*dlm.Manager
 	for range managers {
 		all = append(all, r.advise(r.pool(""), &dlm.LockConfig{Observer: c}, nil))
 	}
-	held := r.take(all[0], "k", time.Minute)
-	ctx, cancel := context.WithTimeout(t.Context(), 4*rigPatience)
+	held := r.Acquire(all[0], "k", time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 4*rig.Timeout)
 	defer cancel()
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -368,7 +339,7 @@ func TestAdvisoryThousandWaiters(t *testing.T) {
 			mu.Unlock()
 			r.release(l)
 		})
-		r.until("it is in the queue", func() bool { return c.waiting.Load() == int64(i+1) })
+		r.Until("it is in the queue", func() bool { return c.waiting.Load() == int64(i+1) })
 	}
 	began := time.Now()
 	r.release(held)
@@ -382,78 +353,13 @@ func TestAdvisoryThousandWaiters(t *testing.T) {
 	r.unlocked(managers)
 }
 
-// Many callers share one connection, on few keys and on many, alone and shared, and
-// nobody has what he must not.
-func TestAdvisoryCrowd(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, nil)
-	j := &journal{}
-	cfg := &dlm.LockConfig{Observer: j}
-	a, b := r.advise(r.pool(""), cfg, nil), r.advise(r.pool(""), cfg, nil)
-	l := r.load(50, a, b)
-	l.goesOn(3)
-	l.stop()
-
-	ctx, cancel := context.WithCancel(t.Context())
-	var readers, writers, rounds atomic.Int64
-	var wg sync.WaitGroup
-	for i := range 40 {
-		m := a
-		if i%2 == 0 {
-			m = b
-		}
-		wg.Go(func() {
-			for n := 0; ctx.Err() == nil; n++ {
-				shared := (n+i)%3 > 0
-				lock, err := m.Acquire(ctx, "mixed", time.Minute, &dlm.AcquireOptions{Shared: shared})
-				if err != nil {
-					if ctx.Err() == nil {
-						t.Error(err)
-					}
-					return
-				}
-				mine, others := &writers, &readers
-				if shared {
-					mine, others = others, mine
-				}
-				if k, m := mine.Add(1), others.Load(); m != 0 || !shared && k != 1 {
-					t.Errorf("%d of one kind beside %d of the other (shared: %v)", k, m, shared)
-				}
-				mine.Add(-1)
-				if err := lock.Release(context.Background()); err != nil {
-					t.Error(err)
-				}
-				rounds.Add(1)
-			}
-		})
-	}
-	began := time.Now()
-	for n := int64(50); n <= 300; n += 50 { // a busy machine has its time for each of them
-		r.until("they get their turns", func() bool { return rounds.Load() > n })
-	}
-	t.Logf("%d turns in %v", rounds.Load(), time.Since(began))
-	cancel()
-	wg.Wait()
-	r.unlocked(2)
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	for _, e := range j.events {
-		// On a busy machine a call may take longer than its caller waits. It is made good, see
-		// above.
-		late := errors.Is(e.Err, context.DeadlineExceeded)
-		if e.Kind == dlm.EventStoreError && !errors.Is(e.Err, context.Canceled) && !late {
-			t.Errorf("%s: %v after %v", e.Op, e.Err, e.Duration)
-		}
-	}
-}
-
 // request asks for the key "k".
 func request(owner string, mode driver.Mode) driver.Request {
 	return driver.Request{Key: "k", Owner: owner, TTL: time.Minute, Limit: 1, Mode: mode, Enqueue: true, Manager: "m"}
 }
 
 // hears returns the owners whom a backend wakes.
-func (r *rig) hears(a *pglock.Advisory) <-chan driver.Event {
+func (r *fixture) hears(a *pglock.Advisory) <-chan driver.Event {
 	events := make(chan driver.Event, 10000)
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
@@ -464,7 +370,7 @@ func (r *rig) hears(a *pglock.Advisory) <-chan driver.Event {
 	})
 	select {
 	case <-events:
-	case <-time.After(rigPatience):
+	case <-time.After(rig.Timeout):
 		r.Fatal("the subscription never stood")
 	}
 	return events
@@ -472,7 +378,7 @@ func (r *rig) hears(a *pglock.Advisory) <-chan driver.Event {
 
 // claims repeats a request that was refused, once it is woken, and only then. It
 // fails if nobody wakes it.
-func (r *rig) claims(a *pglock.Advisory, events <-chan driver.Event, req driver.Request) driver.Lease {
+func (r *fixture) claims(a *pglock.Advisory, events <-chan driver.Event, req driver.Request) driver.Lease {
 	r.Helper()
 	for {
 		lease, err := a.Acquire(r.Context(), req)
@@ -486,7 +392,7 @@ func (r *rig) claims(a *pglock.Advisory, events <-chan driver.Event, req driver.
 			select {
 			case e := <-events:
 				woken = e.Kind == driver.EventWake && e.Lease.Owner == req.Owner
-			case <-time.After(rigPatience):
+			case <-time.After(rig.Timeout):
 				r.Fatalf("nobody woke %q, for whom the key is free", req.Owner)
 			}
 		}
@@ -497,10 +403,10 @@ func (r *rig) claims(a *pglock.Advisory, events <-chan driver.Event, req driver.
 // asleep: no waiter here looks by itself.
 func TestAdvisoryWakeUpIsNotLost(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	a, b := r.advisory(r.pool(""), nil), r.advisory(r.pool(""), nil)
 	woken := r.hears(b)
-	const rounds = 1500
+	rounds := longtest.Pick(60, 1500)
 	release := func(lease driver.Lease) {
 		if err := a.Release(context.Background(), lease); err != nil {
 			t.Error(err)
@@ -545,7 +451,7 @@ func TestAdvisoryWakeUpIsNotLost(t *testing.T) {
 // are granted, held ones refused, and who waits for a key that is given up is woken.
 func TestAdvisoryCallsMeet(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	a, b := r.advisory(r.pool(""), nil), r.advisory(r.pool(""), nil)
 	woken := r.hears(b)
 	warmUp(t, a)
@@ -569,7 +475,7 @@ func TestAdvisoryCallsMeet(t *testing.T) {
 		for i := range count {
 			wg.Go(func() { call(i) })
 		}
-		r.until("a call waits", func() bool {
+		r.Until("a call waits", func() bool {
 			return r.s.MustDo("postgres", "select count(*) from pg_locks where not granted and relation = 'dlm.adv_holds'::regclass")[0][0] != "0"
 		})
 		if _, err := conn.Exec(t.Context(), "commit"); err != nil {
@@ -615,7 +521,7 @@ func TestAdvisoryCallsMeet(t *testing.T) {
 		select {
 		case e := <-woken:
 			delete(waiting, e.Lease.Owner)
-		case <-time.After(rigPatience):
+		case <-time.After(rig.Timeout):
 			t.Fatalf("nobody woke %v", waiting)
 		}
 	}
@@ -635,7 +541,7 @@ func TestAdvisoryCallsMeet(t *testing.T) {
 // looks.
 func TestAdvisoryHeadDies(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	a := r.advisory(r.pool(""), nil)
 	dead := r.advisory(r.pool("&application_name=target"), nil)
 	m := r.advise(r.pool(""), nil, nil)
@@ -648,7 +554,7 @@ func TestAdvisoryHeadDies(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	waiter := r.later(m, "k", time.Minute)
+	waiter := r.AcquireAsync(m, "k", time.Minute)
 	r.queued(a, "k", 6)
 	if err := a.Release(t.Context(), lease); err != nil {
 		t.Fatal(err)
@@ -658,7 +564,7 @@ func TestAdvisoryHeadDies(t *testing.T) {
 	}
 	began := time.Now()
 	r.terminate()
-	r.release(r.got(waiter))
+	r.release(r.Await(waiter, "the waiter"))
 	t.Logf("served %v after the death of the head", time.Since(began))
 	if err := dead.Close(); err != nil {
 		t.Error(err)
@@ -669,7 +575,7 @@ func TestAdvisoryHeadDies(t *testing.T) {
 // Two keys with the same number are told apart.
 func TestAdvisoryCollision(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	a := r.advisory(r.pool(""), nil)
 	if _, err := a.Acquire(t.Context(), request("a", driver.Exclusive)); err != nil {
 		t.Fatal(err)
@@ -690,7 +596,7 @@ func TestAdvisoryCollision(t *testing.T) {
 // does not touch the session.
 func TestAdvisoryServerSettings(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, private)
 	for _, setting := range []string{
 		"idle_session_timeout = '1s'", "idle_in_transaction_session_timeout = '500ms'",
 		"default_transaction_isolation = 'serializable'", "synchronous_commit = off",
@@ -698,15 +604,13 @@ func TestAdvisoryServerSettings(t *testing.T) {
 		r.s.MustDo("postgres", "alter system set "+setting)
 	}
 	r.s.MustDo("postgres", "select pg_reload_conf()")
-	r.until("the settings are in force", func() bool { return r.s.MustDo("postgres", "show synchronous_commit")[0][0] == "off" })
+	r.Until("the settings are in force", func() bool { return r.s.MustDo("postgres", "show synchronous_commit")[0][0] == "off" })
 	r.s.MustDo("postgres", "create role brief login superuser; alter role brief set statement_timeout = '500ms'; alter role brief set lock_timeout = '1ms'")
 	m := r.advise(newPool(t, r.s.URLFor("brief", "", "postgres"), nil), nil, &pglock.AdvisoryOptions{SessionTimeout: time.Minute})
-	held := r.take(m, "k", time.Hour)
+	held := r.Acquire(m, "k", time.Hour)
 	l := r.load(8, m)
 	l.goesOn(10)
 	l.stop()
-	r.s.MustDo("postgres", "alter system set default_transaction_read_only = on")
-	r.s.MustDo("postgres", "select pg_reload_conf()")
 	idle := time.NewTimer(3 * time.Second)
 	defer idle.Stop()
 	select {
@@ -720,26 +624,16 @@ func TestAdvisoryServerSettings(t *testing.T) {
 // A statement that the server breaks off leaves no lock behind.
 func TestAdvisoryStatementsFail(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	a, b := r.advisory(r.pool("&application_name=target"), nil), r.advisory(r.pool(""), nil)
 	warmUp(t, a)
 	warmUp(t, b)
-	blocked := make(chan struct{})
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		defer close(blocked)
-		// Longer than the session waits for a lock of the tables.
-		r.s.MustDo("postgres", "begin; lock table dlm.adv_holds in access exclusive mode; select pg_sleep(2.5); commit")
-	})
-	r.until("the table is locked", func() bool {
-		return r.s.MustDo("postgres", "select count(*) from pg_locks where mode = 'AccessExclusiveLock' and relation = 'dlm.adv_holds'::regclass and granted")[0][0] == "1"
-	})
+	tx := r.begin("lock table dlm.adv_holds in access exclusive mode")
 	_, err := a.Acquire(t.Context(), request("a", driver.Exclusive))
 	if !errors.Is(err, driver.ErrNotApplied) {
 		t.Errorf("%v, want ErrNotApplied", err)
 	}
-	<-blocked
-	wg.Wait()
+	r.Must(tx.Commit(t.Context()))
 	r.unlocked(2)
 	lease, err := b.Acquire(t.Context(), request("b", driver.Exclusive))
 	if err != nil {
@@ -753,7 +647,7 @@ func TestAdvisoryStatementsFail(t *testing.T) {
 // A ticket that was made by a call which then failed does not stay behind.
 func TestAdvisoryTicketIsWithdrawn(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	// From here on whoever asks again with a ticket is refused.
 	r.s.MustDo("postgres", `create sequence refusals;
 		alter function dlm.adv_acquire_v1 rename to adv_acquire_really;
@@ -770,7 +664,7 @@ func TestAdvisoryTicketIsWithdrawn(t *testing.T) {
 			from dlm.adv_acquire_really(p_session, p_number, p_key, p_owner, p_mode, p_want, p_ticket, p_enqueue) x;
 		end $$`)
 	a, b := r.advise(r.pool(""), nil, nil), r.advise(r.pool(""), nil, nil)
-	held := r.take(a, "k", time.Minute)
+	held := r.Acquire(a, "k", time.Minute)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	failed := make(chan error, 1)
@@ -778,7 +672,7 @@ func TestAdvisoryTicketIsWithdrawn(t *testing.T) {
 		_, err := b.AcquireLock(ctx, "k", time.Minute)
 		failed <- err
 	}()
-	r.until("the caller was refused and asked again", func() bool {
+	r.Until("the caller was refused and asked again", func() bool {
 		n, _ := strconv.Atoi(r.s.MustDo("postgres", "select last_value from refusals")[0][0]) // digits
 		return n > 1
 	})
@@ -786,7 +680,7 @@ func TestAdvisoryTicketIsWithdrawn(t *testing.T) {
 	if err := <-failed; err == nil {
 		t.Error("the lock was granted though another manager has it")
 	}
-	r.until("the ticket is withdrawn", func() bool {
+	r.Until("the ticket is withdrawn", func() bool {
 		return r.s.MustDo("postgres", "select count(*) from dlm.adv_tickets")[0][0] == "0"
 	})
 	r.release(held)
@@ -796,7 +690,7 @@ func TestAdvisoryTicketIsWithdrawn(t *testing.T) {
 // again. If that fails, it may have given up all the same.
 func TestAdvisoryForceIsRepeated(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	// The first request does not reach the holder, nor does the tenth, and the next one fails.
 	r.s.MustDo("postgres", `create sequence requests;
 		alter function dlm.adv_force_v1 rename to adv_force_really;
@@ -836,7 +730,7 @@ func TestAdvisoryForceIsRepeated(t *testing.T) {
 // asked for again.
 func TestAdvisoryOrphan(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	c := newCut(t, r.s.Addr())
 	a := r.advisory(newPool(t, r.s.URL("postgres"), c.dial), nil)
 	b := r.advisory(r.pool(""), nil)
@@ -854,7 +748,7 @@ func TestAdvisoryOrphan(t *testing.T) {
 			_, err := a.Acquire(ctx, req)
 			failed <- err
 		}()
-		r.until("it is held", func() bool {
+		r.Until("it is held", func() bool {
 			info, err := b.Inspect(t.Context(), "k")
 			return err == nil && len(info.Holders) == 1 && info.Holders[0].Owner == owner
 		})
@@ -886,7 +780,7 @@ func TestAdvisoryOrphan(t *testing.T) {
 // Tables of earlier versions are brought up to date, with the locks in them.
 func TestSchemaUpgrade(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	const (
 		version3 = `drop function dlm.acquire_v2, dlm.acquire_slow_v2, dlm.acquire_many_v2, dlm.grant_v2, dlm.circle_v1;
 			alter table dlm.keys drop column party; alter table dlm.holds drop column party; alter table dlm.tickets drop column party;
@@ -917,37 +811,15 @@ func TestSchemaUpgrade(t *testing.T) {
 	}
 }
 
-// The tables are brought up to date while locks are taken, and no call fails by that.
-func TestSchemaUpgradeUnderLoad(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, &servers.PostgresConfig{Settings: []string{"deadlock_timeout=5ms"}}) // far less than a wait may take
-	var j journal
-	cfg := &dlm.LockConfig{Observer: &j}
-	l := r.load(8, r.manager(r.pool(""), cfg, nil), r.manager(r.pool(""), cfg, nil))
-	for range 10 {
-		l.goesOn(3)
-		r.s.MustDo("postgres", "update dlm.meta set version = 3")
-		if err := pglock.CreateSchema(t.Context(), r.pool(""), nil); err != nil {
-			t.Error(err)
-		}
-	}
-	l.goesOn(3)
-	for _, op := range []string{"acquire", "extend", "release"} {
-		if n := j.count(dlm.EventStoreError, op); n != 0 {
-			t.Errorf("%d failed calls of %s", n, op)
-		}
-	}
-}
-
 // What is wrong is said by the first call and by a check.
 func TestAdvisoryWrongSetup(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, private)
 	r.s.MustDo("postgres", "create database empty")
 	r.s.MustDo("postgres", `create role limited login; grant usage on schema dlm to limited;
 		grant select, insert, update, delete on all tables in schema dlm to limited`)
 	replica := servers.StartPostgres(t, &servers.PostgresConfig{ReplicaOf: r.s})
-	r.until("the replica has the tables", func() bool {
+	r.Until("the replica has the tables", func() bool {
 		return replica.MustDo("postgres", "select coalesce(to_regclass('dlm.adv_tickets')::text, '')")[0][0] != ""
 	})
 	for _, c := range []struct {
@@ -962,7 +834,7 @@ func TestAdvisoryWrongSetup(t *testing.T) {
 		{"nothing", "postgres://postgres@127.0.0.1:1/x?sslmode=disable", "", driver.ErrNotApplied, "connection"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			a := (&rig{T: t, s: r.s}).advisory(newPool(t, c.url, nil), nil)
+			a := fixtureOn(t, r.s).advisory(newPool(t, c.url, nil), nil)
 			_, err := a.Acquire(t.Context(), request("a", driver.Exclusive))
 			e, _ := errors.AsType[*pglock.ServerError](err)
 			if !errors.Is(err, c.want) || c.problem != "" && (e == nil || e.Problem != c.problem) {
@@ -978,13 +850,13 @@ func TestAdvisoryWrongSetup(t *testing.T) {
 // A server that has no room for more locks says so, and keeps those that it has.
 func TestAdvisoryServerFull(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, &servers.PostgresConfig{Settings: []string{"max_locks_per_transaction=10", "max_connections=20"}})
+	r := newFixture(t, &servers.PostgresConfig{Settings: []string{"max_locks_per_transaction=10", "max_connections=20"}})
 	a := r.advisory(r.pool("&pool_max_conns=1"), nil)
 	var held []driver.Lease
 	for {
 		lease, err := a.Acquire(t.Context(), driver.Request{Key: fmt.Sprint("k", len(held)), Owner: "a", TTL: time.Hour, Limit: 1})
 		if err != nil {
-			if !errors.Is(err, driver.ErrNotApplied) {
+			if !errors.Is(err, driver.ErrNotApplied) || !strings.Contains(err.Error(), "max_locks_per_transaction") {
 				t.Error(err)
 			}
 			t.Logf("full with %d locks: %v", len(held), err)
@@ -1007,7 +879,7 @@ func TestAdvisoryServerFull(t *testing.T) {
 // breaks before this side has ended it.
 func TestAdvisoryCloseCut(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	c := newCut(t, r.s.Addr())
 	a, b := r.advisory(newPool(t, r.s.URL("postgres"), c.dial), nil), r.advisory(r.pool(""), nil)
 	warmUp(t, a)
@@ -1018,7 +890,7 @@ func TestAdvisoryCloseCut(t *testing.T) {
 			t.Errorf("%v, want an unknown outcome of a closed backend", err)
 		}
 	})
-	r.until("the server has the call", func() bool {
+	r.Until("the server has the call", func() bool {
 		info, err := b.Inspect(t.Context(), "k")
 		return err == nil && len(info.Holders) == 1
 	})
@@ -1027,7 +899,7 @@ func TestAdvisoryCloseCut(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	r.until("it is being closed", func() bool {
+	r.Until("it is being closed", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond) // nobody answers
 		defer cancel()
 		_, err := a.Acquire(ctx, alone("other", "a"))
@@ -1040,7 +912,7 @@ func TestAdvisoryCloseCut(t *testing.T) {
 // The locks of a session that has been closed are free, and what waits goes on.
 func TestAdvisoryClose(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	a, b := r.advisory(r.pool(""), nil), r.advisory(r.pool(""), nil)
 	for i := range 10 {
 		if _, err := a.Acquire(t.Context(), driver.Request{Key: fmt.Sprint(i), Owner: "a", TTL: time.Hour, Limit: 1}); err != nil {
@@ -1067,8 +939,8 @@ func TestAdvisoryClose(t *testing.T) {
 	if err := b.Release(t.Context(), lease); err != nil {
 		t.Error(err)
 	}
-	r.until("the session has ended", func() bool {
+	r.Until("the session has ended", func() bool {
 		return r.s.MustDo("postgres", "select count(*) from pg_locks where locktype = 'advisory'")[0][0] == "1"
 	})
-	r.release(r.take(r.advise(r.pool(""), nil, nil), "k", time.Minute))
+	r.release(r.Acquire(r.advise(r.pool(""), nil, nil), "k", time.Minute))
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"fmt"
 	"net"
 	"sync"
 	"testing"
@@ -13,6 +12,8 @@ import (
 	"github.com/go-dlm/dlm/backends/pglock"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/driver/drivertest"
+	"github.com/go-dlm/dlm/internal/longtest"
+	"github.com/go-dlm/dlm/tests/rig"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -144,20 +145,15 @@ func TestConformancePgAdvisory(t *testing.T) {
 func TestOperationsPgAdvisory(t *testing.T) {
 	t.Parallel()
 	sh := advisoryShelf(t, servers.StartPostgres(t, nil))
-	for seed := range uint64(10) {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			t.Parallel()
-			drivertest.Operations(t, seed, func(t *testing.T) *drivertest.Harness {
-				h := sh.harness(t)
-				open := h.Open
-				h.Open = func(t testing.TB) driver.Backend {
-					b := open(t)
-					p := b.Properties()
-					p.SharedMode = false
-					return drivertest.Intercept(b, drivertest.Hooks{Properties: func() driver.Properties { return p }})
-				}
-				return h
-			})
-		})
-	}
+	rig.Operations(t, longtest.Pick[uint64](1, 10), func(t *testing.T) *drivertest.Harness {
+		h := sh.harness(t)
+		open := h.Open
+		h.Open = func(t testing.TB) driver.Backend {
+			b := open(t)
+			p := b.Properties()
+			p.SharedMode = false
+			return drivertest.Intercept(b, drivertest.Hooks{Properties: func() driver.Properties { return p }})
+		}
+		return h
+	})
 }

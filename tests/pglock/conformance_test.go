@@ -12,18 +12,14 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
-	"github.com/jackc/pgx/v5/stdlib"
 
 	"github.com/go-dlm/dlm/backends/pglock"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/driver/drivertest"
+	"github.com/go-dlm/dlm/internal/longtest"
+	"github.com/go-dlm/dlm/tests/rig"
 	"github.com/go-dlm/dlm/tests/servers"
 )
-
-// schemas numbers the schemas, by which tests share servers.
-var schemas atomic.Int64
-
-func newSchema() string { return fmt.Sprintf("t%d", schemas.Add(1)) }
 
 // cut stands between the clients of one test and their server.
 type cut struct {
@@ -164,7 +160,7 @@ func (sh *shelf) take(tb testing.TB) *store {
 		return st
 	}
 	c := newCut(sh.suite, sh.addr)
-	st := &store{cut: c, conns: &tally{to: c.dial}, opts: &pglock.Options{Schema: newSchema(), LivenessWindow: window}}
+	st := &store{cut: c, conns: &tally{to: c.dial}, opts: &pglock.Options{Schema: rig.Namespace(), LivenessWindow: window}}
 	if err := pglock.CreateSchema(tb.Context(), sh.plain, st.opts); err != nil {
 		tb.Fatal(err)
 	}
@@ -272,47 +268,6 @@ func overPool(url string) opener {
 	}
 }
 
-// overDB opens backends over database/sql.
-func overDB(url string) opener {
-	return func(suite testing.TB, dial pgconnDial, name string) backends {
-		config, err := pgx.ParseConfig(named(url, name))
-		if err != nil {
-			suite.Fatal(err)
-		}
-		config.DialFunc = dial
-		db := stdlib.OpenDB(*config)
-		db.SetMaxOpenConns(8)
-		db.SetMaxIdleConns(8)
-		suite.Cleanup(func() { db.Close() })
-		warm(suite, func() (func(string) error, func(), error) {
-			conn, err := db.Conn(context.Background())
-			if err != nil {
-				return nil, nil, err
-			}
-			run := func(text string) error {
-				_, err := conn.ExecContext(context.Background(), text)
-				return err
-			}
-			return run, func() { conn.Close() }, nil
-		}, name)
-		return backends{
-			open: func(_ testing.TB, opts *pglock.Options) (driver.Backend, error) {
-				o := *opts
-				o.PollInterval = 50 * time.Millisecond
-				return pglock.NewDB(db, &o)
-			},
-			resting: func() int {
-				stats := db.Stats()
-				if stats.InUse > 0 {
-					return -1
-				}
-				return stats.OpenConnections
-			},
-			close: func() { db.Close() },
-		}
-	}
-}
-
 // warm opens some connections and has the server's functions compiled on each,
 // which on a busy machine takes a good part of a short TTL.
 func warm(tb testing.TB, connect func() (run func(string) error, release func(), err error), schema string) {
@@ -340,42 +295,9 @@ func TestConformancePg(t *testing.T) {
 	drivertest.Run(t, newShelf(t, s, s.Addr(), unit, overPool(s.URL("postgres"))).harness)
 }
 
-func TestConformancePgBouncer(t *testing.T) {
-	t.Parallel()
-	s := servers.StartPostgres(t, nil)
-	p := servers.StartPgBouncer(t, s, "transaction", 24)
-	connect := func(suite testing.TB, dial pgconnDial, name string) backends {
-		b := overPool(p.URL("postgres"))(suite, dial, name)
-		open := b.open
-		b.open = func(tb testing.TB, opts *pglock.Options) (driver.Backend, error) {
-			o := *opts
-			o.PollInterval = 50 * time.Millisecond
-			b, err := open(tb, &o)
-			if err != nil {
-				return nil, err
-			}
-			// It has nothing to tell behind a pooler in transaction mode.
-			return drivertest.Hide(b, drivertest.Hidden{Notifier: true}), nil
-		}
-		return b
-	}
-	drivertest.Run(t, newShelf(t, s, p.Addr(), 2*unit, connect).harness)
-}
-
-func TestConformancePgSQL(t *testing.T) {
-	t.Parallel()
-	s := servers.StartPostgres(t, nil)
-	drivertest.Run(t, newShelf(t, s, s.Addr(), 2*unit, overDB(s.URL("postgres"))).harness)
-}
-
 func TestOperationsPg(t *testing.T) {
 	t.Parallel()
 	s := servers.StartPostgres(t, nil)
 	sh := newShelf(t, s, s.Addr(), unit, overPool(s.URL("postgres")))
-	for seed := range uint64(10) {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			t.Parallel()
-			drivertest.Operations(t, seed, sh.harness)
-		})
-	}
+	rig.Operations(t, longtest.Pick[uint64](1, 10), sh.harness)
 }

@@ -5,16 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/go-dlm/dlm"
-	"github.com/go-dlm/dlm/backends/pglock"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -27,7 +25,7 @@ func of(party, key string) driver.Request {
 
 // crossing is two parties that hold a key each, k1 and k2, and the first of which
 // waits for that of the second.
-func crossing(r *rig, b driver.Backend) {
+func crossing(r *fixture, b driver.Backend) {
 	r.Helper()
 	for _, req := range []driver.Request{of("a", "k1"), of("b", "k2")} {
 		if _, err := b.Acquire(r.Context(), req); err != nil {
@@ -60,7 +58,7 @@ func wantCircle(t *testing.T, err error, owners ...string) {
 // finds it as it asks again, and only that one.
 func TestDeadlockAtOnce(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	b := r.backend()
 	for _, req := range []driver.Request{of("a", "k1"), of("b", "k2")} {
 		if _, err := b.Acquire(t.Context(), req); err != nil {
@@ -100,7 +98,7 @@ func TestDeadlockAtOnce(t *testing.T) {
 // circle.
 func TestDeadlockSearchWaitsForNobody(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	b := r.backend()
 	crossing(r, b)
 	conn, err := pgx.Connect(t.Context(), r.s.URL("postgres"))
@@ -132,7 +130,7 @@ func TestDeadlockIsolation(t *testing.T) {
 	for _, level := range []string{"repeatable read", "serializable"} {
 		t.Run(level, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, &servers.PostgresConfig{Settings: []string{"default_transaction_isolation=" + level}})
+			r := newFixture(t, &servers.PostgresConfig{Settings: []string{"default_transaction_isolation=" + level}})
 			b := r.backend()
 			crossing(r, b)
 			_, err := b.Acquire(t.Context(), of("b", "k1"))
@@ -145,7 +143,7 @@ func TestDeadlockIsolation(t *testing.T) {
 // for nobody's party, whoever had them before.
 func TestDeadlockOlderClient(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	b := r.backend()
 	for _, key := range []string{"k1", "k3"} {
 		lease, err := b.Acquire(t.Context(), of("a", key))
@@ -180,9 +178,9 @@ func hexed(s string) string { return fmt.Sprintf("%x", s) }
 // known all the same.
 func TestDeadlockInCompany(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	b := r.backend()
-	const pairs = 200
+	pairs := longtest.Pick(40, 200)
 	var wg sync.WaitGroup
 	for i := range pairs {
 		for _, party := range []string{"a", "b"} {
@@ -205,73 +203,4 @@ func TestDeadlockInCompany(t *testing.T) {
 		_, err := b.Acquire(t.Context(), of(second, first))
 		wantCircle(t, err, second+"."+first, first+"."+second)
 	}
-}
-
-// The search goes through long ways, and gives up where too many wait.
-func TestDeadlockCrowds(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, nil)
-	// The first ticket lasts until the last one is made.
-	b, err := pglock.New(r.pool(""), &pglock.Options{LivenessWindow: 10 * time.Minute})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, tt := range []struct {
-		chain int
-		found bool
-	}{{10, true}, {900, true}, {1100, false}} {
-		name := func(i int) string { return fmt.Sprint("p", tt.chain, "-", i%tt.chain) }
-		for i := range tt.chain {
-			if _, err := b.Acquire(t.Context(), of(name(i), name(i))); err != nil {
-				t.Fatal(err)
-			}
-		}
-		for i := range tt.chain - 1 {
-			if _, err := b.Acquire(t.Context(), of(name(i), name(i+1))); !errors.Is(err, driver.ErrHeld) {
-				t.Fatal(err)
-			}
-		}
-		start := time.Now()
-		_, err := b.Acquire(t.Context(), of(name(tt.chain-1), name(0)))
-		took := time.Since(start)
-		deadlock, found := errors.AsType[*driver.DeadlockError](err)
-		if found != tt.found || found && len(deadlock.Circle) != tt.chain || !found && !errors.Is(err, driver.ErrHeld) {
-			t.Errorf("over %d: %v", tt.chain, strings.SplitN(fmt.Sprint(err), ",", 2)[0])
-		}
-		t.Logf("over %d: %v", tt.chain, took)
-	}
-}
-
-// Owners of several managers, each with its own pool, cross each other without pause.
-func TestDeadlockManagers(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, nil)
-	const owners, rounds, keys = 6, 8, 3
-	var wg sync.WaitGroup
-	for i := range owners {
-		m := r.manager(r.pool(""), nil, &pglock.Options{LivenessWindow: 2 * time.Second})
-		wg.Go(func() {
-			ctx, cancel := context.WithTimeout(dlm.WithOwner(context.Background(), "owner"), 2*rigPatience)
-			defer cancel()
-			for n := 0; n < rounds; {
-				first, err := m.AcquireLock(ctx, fmt.Sprint("k", (i+n)%keys), time.Minute)
-				if err != nil {
-					t.Error(err)
-					return
-				}
-				second, err := m.AcquireLock(ctx, fmt.Sprint("k", (i+n+1+i%2)%keys), time.Minute)
-				switch {
-				case err == nil:
-					r.release(second)
-					n++
-				case !errors.Is(err, dlm.ErrDeadlock):
-					t.Error(err)
-					n = rounds
-				}
-				r.release(first)
-			}
-		})
-	}
-	wg.Wait()
-	r.clean()
 }

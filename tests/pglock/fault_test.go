@@ -15,6 +15,8 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/pglock"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
+	"github.com/go-dlm/dlm/tests/rig"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -29,10 +31,10 @@ func TestServerRestarts(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, nil)
+			r := newFixture(t, durable)
 			a, b := r.plain(), r.plain()
-			held := r.take(a, "k", time.Minute)
-			waiter := r.later(b, "k", time.Minute)
+			held := r.Acquire(a, "k", time.Minute)
+			waiter := r.AcquireAsync(b, "k", time.Minute)
 			r.queued(r.backend(), "k", 1)
 			end(r.s)
 			r.s.Restart()
@@ -41,7 +43,7 @@ func TestServerRestarts(t *testing.T) {
 			}
 			r.survived(held)
 			r.release(held)
-			next := r.got(waiter)
+			next := r.Await(waiter, "the waiter")
 			if next.Token <= held.Token {
 				t.Errorf("token %d follows %d", next.Token, held.Token)
 			}
@@ -55,20 +57,20 @@ func TestServerRestarts(t *testing.T) {
 // gets it before.
 func TestServerGoneForLonger(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, durable)
 	m := r.plain()
-	held := r.take(m, "k", 2*time.Second)
+	held := r.Acquire(m, "k", 2*time.Second)
 	r.s.Kill()
 	select {
 	case <-held.Done():
-	case <-time.After(rigPatience):
+	case <-time.After(rig.Timeout):
 		t.Fatal("the loss was never told")
 	}
 	if late := time.Since(held.Deadline()); late > 2*time.Second {
 		t.Errorf("the loss was told %v after the deadline", late)
 	}
 	r.s.Restart()
-	next := r.take(r.plain(), "k", time.Minute)
+	next := r.Acquire(r.plain(), "k", time.Minute)
 	if next.Token <= held.Token {
 		t.Errorf("token %d follows %d", next.Token, held.Token)
 	}
@@ -78,12 +80,12 @@ func TestServerGoneForLonger(t *testing.T) {
 // Sessions that are ended from outside cost nobody a lock, a place or a wake-up.
 func TestSessionsTerminated(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	j := &journal{}
 	m := r.manager(r.pool("&application_name=target"), &dlm.LockConfig{Observer: j}, nil)
 	other := r.plain()
-	held := r.take(other, "k", time.Minute)
-	waiter := r.later(m, "k", time.Minute)
+	held := r.Acquire(other, "k", time.Minute)
+	waiter := r.AcquireAsync(m, "k", time.Minute)
 	r.queued(r.backend(), "k", 1)
 	l := r.load(4, m)
 	for range 5 {
@@ -96,14 +98,14 @@ func TestSessionsTerminated(t *testing.T) {
 		t.Error("the listener was never ended")
 	}
 	r.release(held)
-	r.release(r.got(waiter))
+	r.release(r.Await(waiter, "the waiter"))
 	r.clean()
 }
 
 // The wake-up of a waiter comes through a subscription that was renewed.
 func TestListenerComesBack(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	b, a := r.backend(), r.backend()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -124,7 +126,7 @@ func TestListenerComesBack(t *testing.T) {
 				t.Fatalf("%+v, want kind %v", e, want)
 			}
 			return e
-		case <-time.After(rigPatience):
+		case <-time.After(rig.Timeout):
 			t.Fatalf("no event of kind %v", want)
 			return driver.Event{}
 		}
@@ -161,22 +163,19 @@ func TestListenerComesBack(t *testing.T) {
 // the new primary by itself.
 func TestFailover(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, durable)
 	replica := servers.StartPostgres(t, &servers.PostgresConfig{ReplicaOf: r.s})
 	url := fmt.Sprintf("postgres://postgres@%s,%s/postgres?sslmode=disable&target_session_attrs=read-write", r.s.Addr(), replica.Addr())
 	a, b := r.manager(newPool(t, url, nil), nil, nil), r.manager(newPool(t, url, nil), nil, nil)
-	held := r.take(a, "k", time.Minute)
-	waiter := r.later(b, "k", time.Minute)
+	held := r.Acquire(a, "k", time.Minute)
+	waiter := r.AcquireAsync(b, "k", time.Minute)
 	r.queued(r.backend(), "k", 1)
-	end := r.s.MustDo("postgres", "select pg_current_wal_lsn()")[0][0]
-	r.until("the replica has it all", func() bool {
-		return replica.MustDo("postgres", "select (pg_last_wal_replay_lsn() >= '"+end+"')::text")[0][0] == "true"
-	})
+	r.awaitReplay(replica)
 	r.s.Kill()
 	replica.Promote()
 	r.survived(held)
 	r.release(held)
-	next := r.got(waiter)
+	next := r.Await(waiter, "the waiter")
 	if next.Token <= held.Token {
 		t.Errorf("token %d follows %d", next.Token, held.Token)
 	}
@@ -186,15 +185,12 @@ func TestFailover(t *testing.T) {
 // A standby grants nothing, and says why.
 func TestStandby(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, private)
 	replica := servers.StartPostgres(t, &servers.PostgresConfig{ReplicaOf: r.s})
-	r.until("the replica has the tables", func() bool {
+	r.Until("the replica has the tables", func() bool {
 		return replica.MustDo("postgres", "select coalesce(to_regprocedure('dlm.release_v1(bytea,bytea,bigint,bigint)')::text, '')")[0][0] != ""
 	})
-	b, err := pglock.New(newPool(t, replica.URL("postgres"), nil), nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	b := r.tables(newPool(t, replica.URL("postgres"), nil), nil)
 	wantReadOnly(t, b)
 	if _, err := b.List(t.Context(), "", "", 0); err != nil {
 		t.Errorf("a standby can be read: %v", err)
@@ -221,7 +217,7 @@ func wantReadOnly(t *testing.T, b driver.Backend) {
 // are made good.
 func TestReadOnlyForAWhile(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, private)
 	b := r.backend()
 	lease, err := b.Acquire(t.Context(), driver.Request{Key: "k", Owner: "a", TTL: time.Minute, Limit: 1})
 	if err != nil {
@@ -231,7 +227,7 @@ func TestReadOnlyForAWhile(t *testing.T) {
 	set := func(to string, refused bool) {
 		r.s.MustDo("postgres", "alter system set default_transaction_read_only = "+to)
 		r.s.MustDo("postgres", "select pg_reload_conf()")
-		r.until("the backend's session knows", func() bool {
+		r.Until("the backend's session knows", func() bool {
 			err := b.Release(t.Context(), driver.Lease{Key: "k", Owner: "nobody"})
 			return (err != nil) == refused
 		})
@@ -253,14 +249,15 @@ func TestReadOnlyForAWhile(t *testing.T) {
 // while others use the whole pool, calls end with their contexts.
 func TestPoolExhausted(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	pool := r.pool("&pool_max_conns=1")
 	m := r.manager(pool, nil, nil)
-	held := r.take(m, "k", time.Minute)
+	held := r.Acquire(m, "k", time.Minute)
 	var waiters []<-chan *dlm.Lock
+	inspector := r.backend()
 	for i := range 20 {
-		waiters = append(waiters, r.later(m, "k", time.Minute))
-		r.queued(r.backend(), "k", i+1)
+		waiters = append(waiters, r.AcquireAsync(m, "k", time.Minute))
+		r.queued(inspector, "k", i+1)
 	}
 	conn, err := pool.Acquire(t.Context())
 	if err != nil {
@@ -279,7 +276,7 @@ func TestPoolExhausted(t *testing.T) {
 	conn.Release()
 	r.release(held)
 	for _, w := range waiters {
-		r.release(r.got(w))
+		r.release(r.Await(w, "the waiter"))
 	}
 	r.clean()
 }
@@ -288,11 +285,11 @@ func TestPoolExhausted(t *testing.T) {
 // work, and no serialization failure is seen.
 func TestIsolationDefaults(t *testing.T) {
 	t.Parallel()
-	for _, level := range []string{"serializable", "repeatable read", "read uncommitted"} {
+	for _, level := range longtest.Pick([]string{"serializable"}, []string{"serializable", "repeatable read", "read uncommitted"}) {
 		for _, kind := range []string{"pgx", "sql"} {
 			t.Run(level+"/"+kind, func(t *testing.T) {
 				t.Parallel()
-				r := newRig(t, &servers.PostgresConfig{Settings: []string{"default_transaction_isolation=" + level}})
+				r := newFixture(t, &servers.PostgresConfig{Settings: []string{"default_transaction_isolation=" + level}})
 				j := &journal{}
 				var m *dlm.Manager
 				if kind == "pgx" {
@@ -301,7 +298,7 @@ func TestIsolationDefaults(t *testing.T) {
 					m = r.overDB(&dlm.LockConfig{Observer: j})
 				}
 				l := r.load(16, m)
-				l.goesOn(10)
+				l.goesOn(longtest.Pick[int64](2, 10))
 				l.stop()
 				for _, op := range []string{"acquire", "release", "extend"} {
 					if n := j.count(dlm.EventStoreError, op); n > 0 {
@@ -317,7 +314,7 @@ func TestIsolationDefaults(t *testing.T) {
 // A default that is changed while a backend is in use is noticed.
 func TestIsolationChanges(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, private)
 	l := r.load(4, r.plain())
 	l.goesOn(3)
 	r.s.MustDo("postgres", "alter system set default_transaction_isolation = 'serializable'; ")
@@ -331,7 +328,7 @@ func TestIsolationChanges(t *testing.T) {
 // effect, and idle sessions that are ended cost nothing.
 func TestServerTimeouts(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, &servers.PostgresConfig{Settings: []string{
+	r := newFixture(t, &servers.PostgresConfig{Settings: []string{
 		"statement_timeout=2s", "lock_timeout=1s", "idle_in_transaction_session_timeout=200ms",
 	}})
 	b := r.backend()
@@ -364,15 +361,15 @@ func TestServerTimeouts(t *testing.T) {
 	}
 	// A lock with renewals outlives sessions that are ended for being idle.
 	m := r.manager(r.pool("&idle_session_timeout=300"), nil, nil)
-	held := r.take(m, "idle", 6*time.Second)
-	waiter := r.later(m, "idle", time.Minute)
+	held := r.Acquire(m, "idle", 6*time.Second)
+	waiter := r.AcquireAsync(m, "idle", time.Minute)
 	began := time.Now()
-	r.until("it was renewed for a while", func() bool { return held.Deadline().Sub(began) > 10*time.Second || held.Err() != nil })
+	r.Until("it was renewed for a while", func() bool { return held.Deadline().Sub(began) > 10*time.Second || held.Err() != nil })
 	if err := held.Err(); err != nil {
 		t.Fatal(err)
 	}
 	r.release(held)
-	r.release(r.got(waiter))
+	r.release(r.Await(waiter, "the waiter"))
 	r.clean()
 }
 
@@ -381,7 +378,7 @@ func TestServerTimeouts(t *testing.T) {
 // while the server lets nobody in.
 func TestRenewalsBesideAStuckWaiter(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	var closed atomic.Bool
 	pool := newPool(t, r.s.URL("postgres"), func(ctx context.Context, network, addr string) (net.Conn, error) {
 		if closed.Load() {
@@ -392,14 +389,14 @@ func TestRenewalsBesideAStuckWaiter(t *testing.T) {
 	})
 	j := &journal{}
 	m := r.manager(pool, &dlm.LockConfig{Observer: j}, &pglock.Options{LivenessWindow: 2 * time.Second})
-	held := r.take(r.plain(), "k", time.Minute)
-	mine := r.take(m, "mine", 10*time.Second)
+	held := r.Acquire(r.plain(), "k", time.Minute)
+	mine := r.Acquire(m, "mine", 10*time.Second)
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
 	wg.Go(func() { _, _ = m.AcquireLock(ctx, "k", time.Minute) })
-	r.until("he waits", func() bool { return j.count(dlm.EventWaiting, "") == 1 })
+	r.Until("he waits", func() bool { return j.count(dlm.EventWaiting, "") == 1 })
 	tx, err := r.pool("").Begin(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -409,7 +406,7 @@ func TestRenewalsBesideAStuckWaiter(t *testing.T) {
 	}
 	closed.Store(true)
 	began := time.Now()
-	r.until("it was renewed for a while", func() bool { return mine.Deadline().Sub(began) > 20*time.Second || mine.Err() != nil })
+	r.Until("it was renewed for a while", func() bool { return mine.Deadline().Sub(began) > 20*time.Second || mine.Err() != nil })
 	if err := mine.Err(); err != nil {
 		t.Errorf("%v, after %d renewals that failed", err, j.count(dlm.EventExtendFailed, ""))
 	}
@@ -427,8 +424,8 @@ func TestRenewalsBesideAStuckWaiter(t *testing.T) {
 // locks behind it.
 func TestUpgradeBesideABackup(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
-	mine := r.take(r.plain(), "mine", 4*time.Second)
+	r := newFixture(t, nil)
+	mine := r.Acquire(r.plain(), "mine", 6*time.Second)
 	tx, err := r.pool("").Begin(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -446,7 +443,7 @@ func TestUpgradeBesideABackup(t *testing.T) {
 	// It does not give up at once.
 	upgraded := make(chan error, 1)
 	go func() { upgraded <- pglock.CreateSchema(t.Context(), r.pool(""), nil) }()
-	r.until("the upgrade waits", func() bool {
+	r.Until("the upgrade waits", func() bool {
 		return len(r.s.MustDo("postgres", "select from pg_locks where mode = 'AccessExclusiveLock' and not granted")) > 0
 	})
 	if err := tx.Rollback(t.Context()); err != nil {
@@ -462,7 +459,7 @@ func TestUpgradeBesideABackup(t *testing.T) {
 // withdrawal.
 func TestWithdrawalWaits(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	b := r.backend()
 	req := driver.Request{Key: "k", Owner: "first", TTL: time.Minute, Limit: 1, Enqueue: true}
 	if _, err := b.Acquire(t.Context(), req); err != nil {
@@ -479,7 +476,7 @@ func TestWithdrawalWaits(t *testing.T) {
 	if _, err := tx.Exec(t.Context(), "select from dlm.keys for update"); err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	req.Owner = "late"
 	if _, err := b.Acquire(ctx, req); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, driver.ErrNotApplied) {
@@ -506,7 +503,7 @@ func TestWithdrawalWaits(t *testing.T) {
 // contexts, and afterwards all goes on.
 func TestServerPaused(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, private)
 	m := r.plain()
 	l := r.load(4, m)
 	l.goesOn(2)
@@ -526,18 +523,18 @@ func TestServerPaused(t *testing.T) {
 	r.clean()
 }
 
-// A thousand waiters are served in the order in which they came.
-func TestThousandWaiters(t *testing.T) {
+// Many waiters are served in the order in which they came.
+func TestManyWaiters(t *testing.T) {
 	t.Parallel()
-	const count = 1000
-	r := newRig(t, nil)
+	count := longtest.Pick(40, 1000)
+	r := newFixture(t, nil)
 	queue := &counter{}
 	m := r.manager(r.pool("&pool_max_conns=4"), &dlm.LockConfig{Observer: queue}, nil)
-	held := r.take(m, "k", time.Minute)
+	held := r.Acquire(m, "k", time.Minute)
 	var mu sync.Mutex
 	var order []int
 	var wg sync.WaitGroup
-	ctx, cancel := context.WithTimeout(t.Context(), 4*rigPatience)
+	ctx, cancel := context.WithTimeout(t.Context(), 4*rig.Timeout)
 	defer cancel()
 	for i := range count {
 		wg.Go(func() {
@@ -552,7 +549,7 @@ func TestThousandWaiters(t *testing.T) {
 			r.release(l)
 		})
 		// So that the order is known.
-		r.until("he is in the queue", func() bool { return queue.waiting.Load() == int64(i+1) })
+		r.Until("he is in the queue", func() bool { return queue.waiting.Load() == int64(i+1) })
 	}
 	began := time.Now()
 	r.release(held)
@@ -568,7 +565,7 @@ func TestThousandWaiters(t *testing.T) {
 // the same.
 func TestSweep(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	opts := &pglock.Options{LivenessWindow: 100 * time.Millisecond, KeepTokens: time.Minute}
 	b, err := pglock.New(r.pool(""), opts)
 	if err != nil {
@@ -590,7 +587,7 @@ func TestSweep(t *testing.T) {
 	}
 	// As if a minute had passed, and as if the clock had been far ahead.
 	n := 0
-	r.until("nothing of them is left", func() bool {
+	r.Until("nothing of them is left", func() bool {
 		r.s.MustDo("postgres", "update dlm.keys set stays = 0, last = last + 1000000000000 where key like 'dead%'::bytea and stays <> 0")
 		n++
 		lease, err := b.Acquire(t.Context(), driver.Request{Key: fmt.Sprint("live", n), Owner: "a", TTL: time.Second, Limit: 1})
@@ -618,11 +615,8 @@ func TestSweep(t *testing.T) {
 // without it nobody would know that the key is held.
 func TestRowOutlastsRenewals(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
-	b, err := pglock.New(r.pool(""), &pglock.Options{LivenessWindow: time.Second, KeepTokens: time.Minute})
-	if err != nil {
-		t.Fatal(err)
-	}
+	r := newFixture(t, nil)
+	b := r.tables(r.pool(""), &pglock.Options{LivenessWindow: time.Second, KeepTokens: time.Minute})
 	var batch []driver.Renewal
 	for i := range 9 {
 		lease, err := b.Acquire(t.Context(), driver.Request{Key: fmt.Sprint("k", i%3), Owner: fmt.Sprint("o", i), TTL: time.Minute, Limit: 3})
@@ -651,14 +645,14 @@ func TestRowOutlastsRenewals(t *testing.T) {
 // a token repeat (FEN5): here the row is made to look as if it had been.
 func TestClockSetBack(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	b := r.backend()
 	if _, err := b.Acquire(t.Context(), driver.Request{Key: "k", Owner: "a", TTL: time.Second, Limit: 1}); err != nil {
 		t.Fatal(err)
 	}
 	r.s.MustDo("postgres", "update dlm.keys set expires = expires + 3600000000, since = since + 3600000000, last = last + 3600000000, token = token + 3600000000")
 	var token int64
-	r.until("the key is free", func() bool {
+	r.Until("the key is free", func() bool {
 		lease, err := b.Acquire(t.Context(), driver.Request{Key: "k", Owner: "b", TTL: time.Second, Limit: 1})
 		if held, ok := errors.AsType[*driver.HeldError](err); ok {
 			if held.Remaining > time.Second {
@@ -681,7 +675,7 @@ func TestClockSetBack(t *testing.T) {
 // if nobody else looks at the key.
 func TestClockSetBackAll(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	b := r.backend()
 	ask := func(key, owner string, enqueue bool) {
 		_, err := b.Acquire(t.Context(), driver.Request{Key: key, Owner: owner, TTL: time.Second, Limit: 1, Enqueue: enqueue})
@@ -696,7 +690,7 @@ func TestClockSetBackAll(t *testing.T) {
 		update dlm.keys set expires = expires + 3600000000, since = since + 3600000000, last = last + 3600000000, token = token + 3600000000 where key = 'held';
 		update dlm.tickets set life = 1000000, expires = expires + 3600000000, dies = dies + 3600000000`)
 	for _, key := range []string{"held", "awaited"} {
-		r.until(key+" can be had with another", func() bool {
+		r.Until(key+" can be had with another", func() bool {
 			_, err := b.AcquireAll(t.Context(), []driver.Request{
 				{Key: key, Owner: "a", TTL: time.Second, Limit: 1}, {Key: "with " + key, Owner: "b", TTL: time.Second, Limit: 1},
 			})
@@ -712,7 +706,7 @@ func TestClockSetBackAll(t *testing.T) {
 // out; waiters are served all the same. In session mode they do.
 func TestListenBehindPgBouncer(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	for _, mode := range []string{"transaction", "session"} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
@@ -722,7 +716,7 @@ func TestListenBehindPgBouncer(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			ctx, cancel := context.WithTimeout(t.Context(), rigPatience)
+			ctx, cancel := context.WithTimeout(t.Context(), rig.Timeout)
 			defer cancel()
 			up := false
 			err = b.Listen(ctx, "m", func(driver.Event) {
@@ -732,13 +726,13 @@ func TestListenBehindPgBouncer(t *testing.T) {
 			if up != (mode == "session") || up != errors.Is(err, context.Canceled) || err == nil {
 				t.Errorf("up: %v, %v", up, err)
 			}
-			r2 := &rig{T: t, s: r.s}
+			r2 := fixtureOn(t, r.s)
 			m := r2.manager(pool, nil, &pglock.Options{PollInterval: 20 * time.Millisecond})
-			held := r2.take(m, mode, time.Minute)
-			waiter := r2.later(m, mode, time.Minute)
+			held := r2.Acquire(m, mode, time.Minute)
+			waiter := r2.AcquireAsync(m, mode, time.Minute)
 			r2.queued(b, mode, 1)
 			r2.release(held)
-			r2.release(r2.got(waiter))
+			r2.release(r2.Await(waiter, "the waiter"))
 		})
 	}
 }
@@ -749,19 +743,19 @@ func TestOverTLS(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name string
-		open func(*rig) *dlm.Manager
+		open func(*fixture) *dlm.Manager
 	}{
-		{"tables", (*rig).plain},
-		{"advisory", func(r *rig) *dlm.Manager { return r.advise(r.pool(""), nil, nil) }},
+		{"tables", (*fixture).plain},
+		{"advisory", func(r *fixture) *dlm.Manager { return r.advise(r.pool(""), nil, nil) }},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			r := newRig(t, &servers.PostgresConfig{TLS: true})
+			r := newFixture(t, &servers.PostgresConfig{TLS: true})
 			a, b := c.open(r), c.open(r)
 			const ttl = 5 * time.Second
-			first := r.take(a, "k", ttl)
-			later := r.later(b, "k", ttl)
-			r.until("a waiter is in the queue", func() bool {
+			first := r.Acquire(a, "k", ttl)
+			later := r.AcquireAsync(b, "k", ttl)
+			r.Until("a waiter is in the queue", func() bool {
 				info, err := a.GetLock(t.Context(), "k")
 				return err == nil && len(info.Waiters) == 1
 			})
@@ -771,17 +765,12 @@ func TestOverTLS(t *testing.T) {
 				t.Errorf("sessions over TLS or not: %v", rows)
 			}
 			r.release(first)
-			second := r.got(later)
+			second := r.Await(later, "the waiter")
 			if second.Token <= first.Token {
 				t.Errorf("token %d after %d", second.Token, first.Token)
 			}
-			deadline := second.Deadline()
 			r.s.Kill()
-			select {
-			case <-second.Done():
-			case <-time.After(time.Until(deadline) + time.Second):
-				t.Error("the loss was not told")
-			}
+			r.LostWithin(second, 2*ttl)
 		})
 	}
 }

@@ -22,29 +22,26 @@ import (
 )
 
 // overDB returns a manager over database/sql.
-func (r *rig) overDB(cfg *dlm.LockConfig) *dlm.Manager {
+func (r *fixture) overDB(cfg *dlm.LockConfig) *dlm.Manager {
 	r.Helper()
-	db, err := sql.Open("pgx", r.s.URL("postgres"))
-	if err != nil {
-		r.Fatal(err)
-	}
-	db.SetMaxOpenConns(8)
-	db.SetMaxIdleConns(8)
+	return r.Manage(r.sqlBackend(r.openDB(r.s.URL("postgres"), 8), nil), cfg)
+}
+
+func (r *fixture) openDB(url string, conns int) *sql.DB {
+	r.Helper()
+	db, err := sql.Open("pgx", url)
+	r.Must(err)
+	db.SetMaxOpenConns(conns)
+	db.SetMaxIdleConns(conns)
 	r.Cleanup(func() { db.Close() })
-	b, err := pglock.NewDB(db, &pglock.Options{PollInterval: 20 * time.Millisecond})
-	if err != nil {
-		r.Fatal(err)
-	}
-	m, err := dlm.NewManager(b, cfg)
-	if err != nil {
-		r.Fatal(err)
-	}
-	r.Cleanup(func() {
-		if err := m.Close(r.Context()); err != nil && r.Context().Err() == nil {
-			r.Error(err)
-		}
-	})
-	return m
+	return db
+}
+
+func (r *fixture) sqlBackend(db, renewals *sql.DB) *pglock.DB {
+	r.Helper()
+	b, err := pglock.NewDB(db, &pglock.Options{PollInterval: 20 * time.Millisecond, RenewalDB: renewals})
+	r.Must(err)
+	return b
 }
 
 // findings returns what a check finds.
@@ -81,7 +78,7 @@ func TestWrongSetup(t *testing.T) {
 	for _, name := range []string{"empty", "old", "new", "bare"} {
 		s.MustDo("postgres", "create database "+name)
 	}
-	s.MustDo("postgres", "create role secret login password 'right'; create role limited login")
+	s.MustDo("postgres", "set password_encryption = 'scram-sha-256'; create role secret login password 'right'; create role limited login")
 	for _, name := range []string{"postgres", "old", "new", "bare"} {
 		if err := pglock.CreateSchema(t.Context(), newPool(t, s.URL(name), nil), nil); err != nil {
 			t.Fatal(err)
@@ -236,6 +233,7 @@ func handOn(t *testing.T, pool *pgxpool.Pool, opts *pglock.Options) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	defer table.Close()
 	defer advisory.Close()
 	for name, b := range map[string]driver.Backend{"tables": table, "advisory": advisory} {
 		ask := func(owner string) (driver.Lease, error) {
@@ -279,8 +277,7 @@ func handOn(t *testing.T, pool *pgxpool.Pool, opts *pglock.Options) {
 // Options that are wrong are named.
 func TestOptions(t *testing.T) {
 	t.Parallel()
-	s := servers.StartPostgres(t, nil)
-	pool := newPool(t, s.URL("postgres"), nil)
+	pool := newPool(t, "postgres://127.0.0.1/unused", nil) // never connects
 	for _, c := range []struct {
 		opts pglock.Options
 		want string

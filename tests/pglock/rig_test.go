@@ -4,45 +4,42 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/pglock"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/tests/rig"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
-// rig is a server of one test's own with tables, and what is needed to look at it
+// fixture is a server of one test's own with tables, and what is needed to look at it
 // past the backend.
-type rig struct {
-	*testing.T
+type fixture struct {
+	rig.Fixture
 	s *servers.Postgres
 }
 
-func newRig(t *testing.T, cfg *servers.PostgresConfig) *rig {
+func fixtureOn(t *testing.T, s *servers.Postgres) *fixture { return &fixture{rig.Fixture{T: t}, s} }
+
+func newFixture(t *testing.T, cfg *servers.PostgresConfig) *fixture {
 	t.Helper()
-	r := &rig{T: t, s: servers.StartPostgres(t, cfg)}
+	r := fixtureOn(t, serverFor(t, cfg))
 	if err := pglock.CreateSchema(t.Context(), r.pool(""), nil); err != nil {
 		t.Fatal(err)
 	}
 	return r
 }
 
-// rigPatience is for waits that only a fault makes long.
-const rigPatience = 40 * time.Second
-
-func (r *rig) until(what string, cond func() bool) {
-	r.Helper()
-	servers.Until(r, what, cond)
-}
-
 // pool returns a pool of connections to the server, with further parameters.
-func (r *rig) pool(params string) *pgxpool.Pool {
+func (r *fixture) pool(params string) *pgxpool.Pool {
 	r.Helper()
 	return newPool(r.T, r.s.URL("postgres")+params, nil)
 }
@@ -73,49 +70,35 @@ func (j *journal) count(kind dlm.EventKind, op string) int {
 }
 
 // manager returns a manager, which the test need not close.
-func (r *rig) manager(pool *pgxpool.Pool, cfg *dlm.LockConfig, opts *pglock.Options) *dlm.Manager {
+func (r *fixture) manager(pool *pgxpool.Pool, cfg *dlm.LockConfig, opts *pglock.Options) *dlm.Manager {
 	r.Helper()
-	m, err := pglock.NewLockManager(pool, cfg, opts)
-	if err != nil {
-		r.Fatal(err)
-	}
-	r.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
-		defer cancel()
-		_ = m.Close(ctx) // the server may be gone
-	})
-	return m
+	return r.Manage(r.tables(pool, opts), cfg)
 }
 
 // plain returns a manager with a pool of its own and the defaults.
-func (r *rig) plain() *dlm.Manager {
+func (r *fixture) plain() *dlm.Manager {
 	r.Helper()
 	return r.manager(r.pool(""), nil, nil)
 }
 
-func (r *rig) backend() *pglock.Backend {
+func (r *fixture) backend() *pglock.Backend {
 	r.Helper()
-	b, err := pglock.New(r.pool(""), nil)
-	if err != nil {
-		r.Fatal(err)
-	}
+	return r.tables(r.pool(""), nil)
+}
+
+// tables returns a table-mode backend that is closed when the test ends.
+func (r *fixture) tables(pool *pgxpool.Pool, opts *pglock.Options) *pglock.Backend {
+	r.Helper()
+	b, err := pglock.New(pool, opts)
+	r.Must(err)
+	r.Cleanup(func() { b.Close() })
 	return b
 }
 
-func (r *rig) take(m *dlm.Manager, key string, ttl time.Duration) *dlm.Lock {
+// release is Release for any goroutine.
+func (r *fixture) release(l *dlm.Lock) {
 	r.Helper()
-	ctx, cancel := context.WithTimeout(r.Context(), rigPatience)
-	defer cancel()
-	l, err := m.AcquireLock(ctx, key, ttl)
-	if err != nil {
-		r.Fatal(err)
-	}
-	return l
-}
-
-func (r *rig) release(l *dlm.Lock) {
-	r.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), rigPatience)
+	ctx, cancel := context.WithTimeout(context.Background(), rig.Timeout)
 	defer cancel()
 	if err := l.Release(ctx); err != nil {
 		r.Error(err)
@@ -124,9 +107,9 @@ func (r *rig) release(l *dlm.Lock) {
 
 // survived renews a lock after its connections have broken, which the pool may not
 // know yet: such a call says that it had no effect.
-func (r *rig) survived(l *dlm.Lock) {
+func (r *fixture) survived(l *dlm.Lock) {
 	r.Helper()
-	r.until("the lock is renewed", func() bool {
+	r.Until("the lock is renewed", func() bool {
 		err := l.Extend(r.Context(), time.Minute)
 		if err != nil && !errors.Is(err, driver.ErrNotApplied) {
 			r.Fatalf("the lock did not survive: %v", err)
@@ -135,39 +118,10 @@ func (r *rig) survived(l *dlm.Lock) {
 	})
 }
 
-// later acquires a lock in the background.
-func (r *rig) later(m *dlm.Manager, key string, ttl time.Duration) <-chan *dlm.Lock {
-	got := make(chan *dlm.Lock, 1)
-	var wg sync.WaitGroup
-	r.Cleanup(wg.Wait)
-	wg.Go(func() {
-		ctx, cancel := context.WithTimeout(r.Context(), rigPatience)
-		defer cancel()
-		l, err := m.AcquireLock(ctx, key, ttl)
-		if err != nil {
-			r.Errorf("waiting for %q: %v", key, err)
-			return
-		}
-		got <- l
-	})
-	return got
-}
-
-func (r *rig) got(locks <-chan *dlm.Lock) *dlm.Lock {
-	r.Helper()
-	select {
-	case l := <-locks:
-		return l
-	case <-time.After(rigPatience):
-		r.Fatal("the lock of a waiter never came")
-		return nil
-	}
-}
-
 // queued waits until n wait for a key.
-func (r *rig) queued(b driver.Inspector, key string, n int) {
+func (r *fixture) queued(b driver.Inspector, key string, n int) {
 	r.Helper()
-	r.until(fmt.Sprintf("%d wait for %q", n, key), func() bool {
+	r.Until(fmt.Sprintf("%d wait for %q", n, key), func() bool {
 		info, err := b.Inspect(r.Context(), key)
 		if err != nil {
 			r.Fatal(err)
@@ -177,9 +131,9 @@ func (r *rig) queued(b driver.Inspector, key string, n int) {
 }
 
 // clean waits until nothing but the memory of tokens is left.
-func (r *rig) clean() {
+func (r *fixture) clean() {
 	r.Helper()
-	r.until("nothing is left", func() bool {
+	r.Until("nothing is left", func() bool {
 		rows := r.s.MustDo("postgres", `select (select count(*) from dlm.tickets) + (select count(*) from dlm.holds) +
 			(select count(*) from dlm.keys where owner is not null)`)
 		return rows[0][0] == "0"
@@ -189,7 +143,7 @@ func (r *rig) clean() {
 // load is a crowd that takes and releases locks without pause, and checks that
 // nobody else has them and that tokens rise.
 type load struct {
-	r      *rig
+	r      *fixture
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 	rounds []atomic.Int64
@@ -205,7 +159,7 @@ const loadKeys = 3
 // loadTTL outlasts every fault.
 const loadTTL = 30 * time.Second
 
-func (r *rig) load(workers int, managers ...*dlm.Manager) *load {
+func (r *fixture) load(workers int, managers ...*dlm.Manager) *load {
 	ctx, cancel := context.WithCancel(context.Background())
 	l := &load{
 		r: r, cancel: cancel, rounds: make([]atomic.Int64, workers*len(managers)),
@@ -257,7 +211,7 @@ func (l *load) goesOn(n int64) {
 		before[i] = l.rounds[i].Load()
 	}
 	for more := range n {
-		l.r.until("everybody gets a lock again", func() bool {
+		l.r.Until("everybody gets a lock again", func() bool {
 			l.mu.Lock()
 			err := errors.Join(l.errs...)
 			l.mu.Unlock()
@@ -293,4 +247,44 @@ func (c *counter) Observe(e dlm.Event) {
 	if e.Kind == dlm.EventWaiting {
 		c.waiting.Add(1)
 	}
+}
+
+// begin runs a statement in a transaction that stays open.
+func (r *fixture) begin(text string) pgx.Tx {
+	r.Helper()
+	tx, err := r.pool("").Begin(r.Context())
+	r.Must(err)
+	r.Cleanup(func() { _ = tx.Rollback(context.Background()) }) // it may have ended
+	_, err = tx.Exec(r.Context(), text)
+	r.Must(err)
+	return tx
+}
+
+// wantProblem asserts that err is a ServerError whose message has all the texts.
+func (r *fixture) wantProblem(err error, problem pglock.Problem, texts ...string) {
+	r.Helper()
+	if e, ok := errors.AsType[*pglock.ServerError](err); !ok || e.Problem != problem {
+		r.Fatalf("got %v, want the problem %q", err, problem)
+	}
+	r.wantText(err.Error(), texts...)
+}
+
+func (r *fixture) wantText(got string, texts ...string) {
+	r.Helper()
+	for _, text := range texts {
+		if !strings.Contains(got, text) {
+			r.Errorf("%q does not contain %q", got, text)
+		}
+	}
+}
+
+// checkedBackend is a backend of either mode.
+type checkedBackend interface {
+	driver.Backend
+	driver.Checker
+}
+
+func (r *fixture) bothModes(pool *pgxpool.Pool) []checkedBackend {
+	r.Helper()
+	return []checkedBackend{r.tables(pool, nil), r.advisory(pool, nil)}
 }

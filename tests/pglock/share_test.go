@@ -22,28 +22,29 @@ import (
 
 	"github.com/go-dlm/dlm/backends/pglock"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 // crowd is a backend with one connection, which is held up until those who ask
 // meanwhile have met.
 type crowd struct {
-	*rig
+	*fixture
 	driver.Backend
 }
 
 // crowds are backends of all kinds that make statements in their own way.
 var crowds = []struct {
 	name string
-	open func(r *rig) (driver.Backend, error)
+	open func(r *fixture) (driver.Backend, error)
 }{
-	{"pool", func(r *rig) (driver.Backend, error) { return pglock.New(r.pool("&pool_max_conns=1"), nil) }},
-	{"serializable", func(r *rig) (driver.Backend, error) {
+	{"pool", func(r *fixture) (driver.Backend, error) { return pglock.New(r.pool("&pool_max_conns=1"), nil) }},
+	{"serializable", func(r *fixture) (driver.Backend, error) {
 		return pglock.New(r.pool("&pool_max_conns=1&default_transaction_isolation=serializable"), nil)
 	}},
-	{"no prepared statements", func(r *rig) (driver.Backend, error) {
+	{"no prepared statements", func(r *fixture) (driver.Backend, error) {
 		return pglock.New(r.pool("&pool_max_conns=1&default_query_exec_mode=exec"), nil)
 	}},
-	{"database/sql", func(r *rig) (driver.Backend, error) {
+	{"database/sql", func(r *fixture) (driver.Backend, error) {
 		db, err := sql.Open("pgx", r.s.URL("postgres"))
 		if err != nil {
 			return nil, err
@@ -58,17 +59,17 @@ var crowds = []struct {
 func eachCrowd(t *testing.T, run func(c *crowd)) {
 	t.Helper()
 	t.Parallel()
-	r := newRig(t, nil)
-	for _, kind := range crowds {
+	r := newFixture(t, nil)
+	for _, kind := range longtest.Pick(crowds[:1], crowds) {
 		t.Run(kind.name, func(t *testing.T) {
-			r := &rig{T: t, s: r.s}
+			r := fixtureOn(t, r.s)
 			r.s.MustDo("postgres", "truncate dlm.keys, dlm.holds, dlm.tickets; update dlm.meta set floor = 0")
 			b, err := kind.open(r)
 			if err != nil {
 				t.Fatal(err)
 			}
 			t.Cleanup(func() { b.Close() })
-			c := &crowd{rig: r, Backend: b}
+			c := &crowd{fixture: r, Backend: b}
 			c.take("gate", "first")
 			run(c)
 		})
@@ -139,7 +140,7 @@ func (c *crowd) meet(calls ...func()) {
 			c.Error(err)
 		}
 	})
-	c.until("the connection is held up", func() bool { return c.blocked() > 0 })
+	c.Until("the connection is held up", func() bool { return c.blocked() > 0 })
 	var begun sync.WaitGroup
 	for _, call := range calls {
 		begun.Add(1)
@@ -361,9 +362,9 @@ func TestSharedStatementsMixed(t *testing.T) {
 // in it twice is granted once.
 func TestSharedStatementsWaitForNobody(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	b := r.backend()
-	c := &crowd{rig: r, Backend: b}
+	c := &crowd{fixture: r, Backend: b}
 	for _, key := range []string{"a", "b", "c"} {
 		lease := c.take(key, "x")
 		if key == "b" {
@@ -403,8 +404,9 @@ func TestSharedStatementsWaitForNobody(t *testing.T) {
 // for each other in a circle.
 func TestSharedStatementsNoCircle(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
-	const sessions, rounds, names, most = 8, 150, 40, 12
+	r := newFixture(t, nil)
+	rounds := longtest.Pick(20, 150)
+	const sessions, names, most = 8, 40, 12
 	var made atomic.Int64
 	var wg sync.WaitGroup
 	for range sessions {
@@ -439,8 +441,9 @@ func TestSharedStatementsNoCircle(t *testing.T) {
 // Nor do those that take several keys or none, beside them and beside renewals.
 func TestSeveralKeysNoCircle(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, nil)
-	const sessions, rounds, names, most = 8, 150, 20, 6
+	r := newFixture(t, nil)
+	rounds := longtest.Pick(20, 150)
+	const sessions, names, most = 8, 20, 6
 	var made, granted atomic.Int64
 	var wg sync.WaitGroup
 	for i := range sessions {
@@ -497,7 +500,7 @@ func TestSeveralKeysNoCircle(t *testing.T) {
 func TestSharedStatementsHangingDial(t *testing.T) {
 	t.Parallel()
 	const idle = 4
-	r := newRig(t, nil)
+	r := newFixture(t, nil)
 	var hang atomic.Bool
 	pool := newPool(t, r.s.URL("postgres")+"&pool_max_conns=8", func(ctx context.Context, network, addr string) (net.Conn, error) {
 		if hang.Load() {
@@ -511,7 +514,7 @@ func TestSharedStatementsHangingDial(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer b.Close()
-	c := &crowd{rig: r, Backend: b}
+	c := &crowd{fixture: r, Backend: b}
 	c.take("first", "a")
 	var conns []*pgxpool.Conn
 	for range idle {
@@ -538,7 +541,7 @@ func TestSharedStatementsHangingDial(t *testing.T) {
 	short, cancel := context.WithCancel(t.Context())
 	waiting := make(chan int64)
 	go func() { waiting <- burst(short, "during", 10) }()
-	r.until("connections are being made", func() bool { return pool.Stat().ConstructingConns() > 0 })
+	r.Until("connections are being made", func() bool { return pool.Stat().ConstructingConns() > 0 })
 	for _, conn := range conns {
 		conn.Release()
 	}
@@ -589,7 +592,7 @@ func TestSharedStatementsGivenUp(t *testing.T) {
 		held, cancel := context.WithCancel(c.Context())
 		defer cancel()
 		calls = []func(){func() {
-			c.until("the key is waited for", func() bool {
+			c.Until("the key is waited for", func() bool {
 				rows := c.s.MustDo("postgres", fmt.Sprintf("select count(*) from pg_stat_activity where %d = any (pg_blocking_pids(pid))", maker.PgConn().PID()))
 				return rows[0][0] != "0"
 			})

@@ -24,6 +24,9 @@ type PostgresConfig struct {
 	// Settings are further settings of the server, such as
 	// "synchronous_commit=off". They win over those of the package.
 	Settings []string
+	// Durable keeps fsync and full_page_writes on, as in production. Tests that
+	// crash the server or fail over set it.
+	Durable bool
 	// ReplicaOf is the primary that the server follows, nil for none.
 	ReplicaOf *Postgres
 	// TLS has the server offer TLS, and URLs ask for it.
@@ -57,6 +60,9 @@ func StartPostgres(tb TB, cfg *PostgresConfig) *Postgres {
 		Missing(tb, err.Error())
 	}
 	p := &Postgres{daemon: daemon{tb: tb, what: "postgres", bin: bin, who: who}, home: filepath.Dir(bin), tls: cfg.TLS}
+	if !cfg.Durable {
+		settings = append([]string{"fsync=off", "full_page_writes=off"}, settings...)
+	}
 	if cfg.TLS {
 		settings = append([]string{"ssl=on", "ssl_cert_file=" + certFile, "ssl_key_file=" + keyFile}, settings...)
 	}
@@ -64,8 +70,6 @@ func StartPostgres(tb TB, cfg *PostgresConfig) *Postgres {
 		args := []string{"-D", p.data(), "-p", strconv.Itoa(p.port)}
 		for _, s := range append([]string{
 			"listen_addresses=127.0.0.1", "unix_socket_directories=", "shared_buffers=16MB", "max_connections=200",
-			"fsync=off", "full_page_writes=off", "autovacuum=off", "jit=off", "wal_level=replica", "max_wal_senders=4",
-			"log_min_messages=warning",
 		}, settings...) {
 			args = append(args, "-c", s)
 		}
@@ -191,7 +195,7 @@ func (p *Postgres) template() (string, error) {
 	}
 	fresh := filepath.Join(p.dir, "template")
 	err = p.run(filepath.Join(p.home, "initdb"), "-D", fresh, "-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C",
-		"--no-sync", "--no-instructions", "--wal-segsize=1")
+		"--no-sync", "--wal-segsize=1")
 	if err != nil {
 		return "", err
 	}

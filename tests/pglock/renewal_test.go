@@ -1,0 +1,102 @@
+package pglock_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/backends/pglock"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/tests/rig"
+)
+
+func renew(ctx context.Context, b driver.Backend, lease driver.Lease) error {
+	batch := []driver.Renewal{{Lease: lease}}
+	b.Extend(ctx, batch)
+	return batch[0].Err
+}
+
+// Four locked jobs occupy a pool of four for longer than the TTL.
+func TestRenewalWithBusyPool(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, nil)
+	const ttl = 6 * time.Second
+	pool := r.pool("&pool_max_conns=4&application_name=busy")
+	db := r.openDB(r.s.URL("postgres"), 4)
+	overPgx := r.manager(pool, nil, nil)
+	overSQL := r.Manage(r.sqlBackend(db, r.openDB(r.s.URL("postgres"), 1)), nil)
+	var locks []*dlm.Lock
+	var finish []func()
+	endJobs := sync.OnceFunc(func() {
+		for _, f := range finish {
+			f()
+		}
+	})
+	defer endJobs()
+	for i := range 4 {
+		locks = append(locks, r.Acquire(overPgx, fmt.Sprint("pgx", i), ttl), r.Acquire(overSQL, fmt.Sprint("sql", i), ttl))
+		conn, err := pool.Acquire(t.Context())
+		r.Must(err)
+		sqlConn, err := db.Conn(t.Context())
+		r.Must(err)
+		finish = append(finish, conn.Release, func() { sqlConn.Close() })
+	}
+	r.StaysHeld(r.plain(), ttl+time.Second, locks[0])
+	r.Held(locks...)
+
+	endJobs()
+	r.Must(overPgx.Close(r.Ctx()))
+	pool.Close()
+	r.Until("the renewal connection is closed", func() bool {
+		return len(r.s.MustDo("postgres", "select from pg_stat_activity where application_name = 'busy'")) == 0
+	})
+}
+
+func TestRenewalWithoutRenewalDB(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, nil)
+	db := r.openDB(r.s.URL("postgres"), 1)
+	b := r.sqlBackend(db, nil)
+	r.wantText(r.Finding(b, "renewals").Fix, "Options.RenewalDB")
+	lease := r.Granted(b, alone("k", "a"))
+	conn, err := db.Conn(t.Context())
+	r.Must(err)
+	defer conn.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	r.wantText(fmt.Sprint(renew(ctx, b, lease)), "waiting for a connection", "Options.RenewalDB")
+	if _, err := pglock.NewDB(db, &pglock.Options{RenewalDB: db}); !errors.Is(err, driver.ErrInvalid) {
+		t.Errorf("the same handle twice: got %v, want ErrInvalid", err)
+	}
+}
+
+// If the server refuses another connection, renewals use the application's pool.
+func TestRenewalAtConnectionLimit(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, private)
+	grants, err := pglock.GrantSQL("single", nil)
+	r.Must(err)
+	r.s.MustDo("postgres", "create role single login connection limit 1;"+grants)
+	b := r.tables(newPool(t, r.s.URLFor("single", "", "postgres"), nil), nil)
+	r.Must(renew(r.Ctx(), b, r.Granted(b, alone("k", "a"))))
+}
+
+// Without auto-renewal, a lock lasts its TTL even if the session timeout is shorter.
+func TestAdvisoryAutoRenewOff(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, nil)
+	const ttl = 8 * time.Second
+	m := r.advise(r.pool(""), &dlm.LockConfig{AutoRenew: dlm.Off}, &pglock.AdvisoryOptions{SessionTimeout: 6 * time.Second})
+	start := time.Now()
+	l := r.Acquire(m, "k", ttl)
+	latest := time.Now().Add(ttl)
+	r.LostWithin(l, rig.Timeout, dlm.ReasonExpired)
+	if end := l.Deadline(); end.Sub(start) < ttl*95/100 || end.After(latest) {
+		t.Errorf("the lock lasted %v, want %v", end.Sub(start), ttl)
+	}
+	r.unlocked(1)
+}

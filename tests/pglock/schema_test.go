@@ -1,0 +1,114 @@
+package pglock_test
+
+import (
+	"errors"
+	"fmt"
+	"net/url"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/go-dlm/dlm/backends/pglock"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/tests/rig"
+)
+
+func TestGrantSQL(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, private)
+	const role = `App "one"; --`
+	r.s.MustDo("postgres", `create role "App ""one""; --" login; create schema app; create table app.salaries ();
+		alter default privileges revoke execute on functions from public`)
+	opts := &pglock.Options{Schema: "app", Prefix: "lock's "}
+	r.Must(pglock.CreateSchema(t.Context(), r.pool(""), opts))
+	pool := newPool(t, r.s.URLFor(url.User(role).String(), "", "postgres"), nil)
+	_, err := r.tables(pool, opts).Acquire(t.Context(), alone("k", "a"))
+	r.wantProblem(err, pglock.ProblemPermission, "pglock.GrantSQL", "dlm doctor")
+
+	grants, err := pglock.GrantSQL(role, opts)
+	r.Must(err)
+	r.s.MustDo("postgres", grants)
+	handOn(t, pool, opts)
+	_, err = pool.Exec(t.Context(), "select from app.salaries")
+	r.wantText(fmt.Sprint(err), "permission denied")
+
+	for _, bad := range []string{"", "a\x00", "a\n", "\xff", strings.Repeat("x", 64)} {
+		if _, err := pglock.GrantSQL(bad, nil); !errors.Is(err, driver.ErrInvalid) {
+			t.Errorf("role %q: got %v, want ErrInvalid", bad, err)
+		}
+	}
+}
+
+// The fix of a permission finding is SQL that repairs it.
+func TestCheckPrintsGrants(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, private)
+	r.s.MustDo("postgres", "create role app login")
+	for _, b := range r.bothModes(newPool(t, r.s.URLFor("app", "", "postgres"), nil)) {
+		for _, objects := range []string{"schema", "all tables in schema", "all functions in schema"} {
+			r.s.MustDo("postgres", "revoke all on "+objects+" dlm from public, app")
+			finding := r.Finding(b, "rights")
+			if finding.Severity != driver.SeverityCritical {
+				t.Fatalf("without access to %s dlm: %+v", objects, finding)
+			}
+			r.s.MustDo("postgres", finding.Fix)
+			expectFinding(t, findings(t, b), "rights", driver.SeverityOK, "")
+			r.Must(b.Release(t.Context(), r.Granted(b, alone("k", "a"))))
+		}
+	}
+}
+
+func TestCheckNameCollision(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, nil)
+	pool := r.pool("")
+	for _, name := range []string{"keys", "meta", "holds", "tickets", "tickets_owner", "adv_numbers"} {
+		opts := &pglock.Options{Schema: rig.Namespace()}
+		table := pgx.Identifier{opts.Schema, name}.Sanitize()
+		r.s.MustDo("postgres", "create schema "+opts.Schema+"; create table "+table+" as select 1 as id, 9 as version")
+		r.wantProblem(pglock.CreateSchema(t.Context(), pool, opts), pglock.ProblemNameCollision, table, "prefix")
+		migration, err := pglock.SchemaSQL(opts)
+		r.Must(err)
+		_, err = pool.Exec(t.Context(), migration)
+		r.wantText(fmt.Sprint(err), table+" already exists")
+		if name == "meta" {
+			expectFinding(t, findings(t, r.tables(pool, opts)), "schema", driver.SeverityCritical, table+" already exists")
+		}
+		opts.Prefix = "dlm_"
+		r.Must(pglock.CreateSchema(t.Context(), pool, opts))
+		if got := fmt.Sprint(r.s.MustDo("postgres", "table "+table)); got != "[[1 9]]" {
+			t.Errorf("%s changed to %s", table, got)
+		}
+	}
+}
+
+// A running backend names the fix when the schema disappears, and recovers.
+func TestCheckMissingSchema(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, nil)
+	pool := r.pool("")
+	for _, b := range r.bothModes(pool) {
+		r.Must(b.Release(t.Context(), r.Granted(b, alone("k", "a"))))
+		r.s.MustDo("postgres", "drop schema dlm cascade")
+		_, err := b.Acquire(t.Context(), alone("k", "a"))
+		if !errors.Is(err, driver.ErrInvalid) { // advisory mode first ends its session
+			_, err = b.Acquire(t.Context(), alone("k", "a"))
+		}
+		r.wantProblem(err, pglock.ProblemNoSchema, "dlm schema apply", "pglock.CreateSchema")
+		r.wantText(r.Finding(b, "schema").Fix, "dlm schema apply", "pglock.CreateSchema")
+		r.Must(pglock.CreateSchema(t.Context(), pool, nil))
+		r.Granted(b, alone("other", "a"))
+	}
+}
+
+func TestCheckNewerSchema(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, nil)
+	r.s.MustDo("postgres", "update dlm.meta set version = version + 1")
+	for _, b := range r.bothModes(r.pool("")) {
+		_, err := b.Acquire(t.Context(), alone("k", "a"))
+		r.wantProblem(err, pglock.ProblemSchemaVersion, "upgrade dlm")
+		r.wantText(r.Finding(b, "schema").Fix, "upgrade dlm")
+	}
+}
