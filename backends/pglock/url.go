@@ -34,7 +34,7 @@ func parseURL(text string, env dlmurl.Env) (*dlmurl.Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	store := &dlmurl.Store{Name: "postgres", Addrs: urlAddrs(p.pool), NegotiatesTLS: true, Open: p.open}
+	store := &dlmurl.Store{Name: "postgres", Addrs: urlAddrs(p.pool), NegotiatesTLS: true, Schema: p, Open: p.open}
 	if p.create {
 		store.Notes = []driver.Finding{{
 			Check:  "create_schema",

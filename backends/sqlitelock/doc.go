@@ -77,8 +77,8 @@
 // nobody can say what lies behind them. The file is created with mode 0600, and
 // missing folders with 0700; a file that others can write, a symbolic link, a
 // file with a second name, and a folder that everybody can write (but for
-// sticky ones such as /tmp) are refused. So all processes run as one user; those
-// of several users can share the locks of a daemon.
+// sticky ones such as /tmp) are refused. To share the file between users, set
+// [Options.Group].
 //
 // A file of an earlier version is brought up to date as it is opened. Processes of
 // that version that have it open go on; those that open it later are refused.

@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/clockskew"
+	"github.com/go-dlm/dlm/dlmurl"
 )
 
 // findingJSON is a finding for programs.
@@ -27,23 +29,22 @@ func (a *app) doctorCommand() *cobra.Command {
 	var servers []string
 	cmd := &cobra.Command{
 		Use:   "doctor",
-		Short: "Check whether the store is set up well for locks",
-		Long: `Look at how the store is set up, and print a line for each finding, the worst
-first: how much it matters, what was looked at, on which server, and what was
-found. Below it stands what to change.
+		Short: "Check that the store is configured safely for locks",
+		Long: `Check the store's configuration. Findings are printed worst first, with a fix:
 
-  critical  locks do not work, or can be lost in ordinary operation
-  warning   locks work, but less is promised than could be
-  unknown   it could not be found out, often for lack of a right
-  ok        it is as it should be
+  critical  locks do not work, or can be lost in normal operation
+  warning   locks work, with weaker guarantees
+  unknown   the check could not run, often for lack of a permission
+  ok        no problem
 
-Nothing is changed in the store. The exit code is 78 if a finding is critical,
-with --strict also if one is a warning. That the store cannot be reached is a
-critical finding.
+The exit code is 78 if a finding is critical, such as an unreachable server.
 
-With --ntp, this machine's clock is compared with that of NTP servers, of which
-three or more are best; without it none is asked. Locks depend on it only if
-Redis or PostgreSQL runs on this machine.`,
+doctor changes no settings and no existing locks. Like every command, it creates
+a missing SQLite file, and with create_schema=true it creates or upgrades the
+PostgreSQL tables.
+
+--ntp also checks this machine's clock, best against three or more servers.
+Locks depend on that clock only if Redis or PostgreSQL runs on this machine.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var clock *clockskew.Checker
@@ -53,24 +54,51 @@ Redis or PostgreSQL runs on this machine.`,
 					return usageError("--ntp: %w", err)
 				}
 			}
-			return a.withManager(cmd.Context(), func(ctx context.Context, m *dlm.Manager) error {
-				return a.doctor(ctx, m, clock, asJSON, strict)
+			store, err := a.store()
+			if err != nil {
+				return err
+			}
+			return a.withManagerOn(cmd.Context(), store, func(ctx context.Context, m *dlm.Manager) error {
+				return a.doctor(ctx, store, m, clock, asJSON, strict)
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&asJSON, "json", false, "print an array of objects")
-	cmd.Flags().BoolVar(&strict, "strict", false, "a warning makes the exit code 78, too")
-	cmd.Flags().StringSliceVar(&servers, "ntp", nil, "compare the clock with that of these NTP servers, host or host:port")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	cmd.Flags().BoolVar(&strict, "strict", false, "also exit with 78 for a warning")
+	cmd.Flags().StringSliceVar(&servers, "ntp", nil, "NTP `servers` to compare the clock with, as HOST[:PORT]")
 	return cmd
 }
 
-// doctor looks at the store, and at the clock unless that is nil.
-func (a *app) doctor(ctx context.Context, m *dlm.Manager, clock *clockskew.Checker, asJSON, strict bool) error {
-	findings, err := m.Check(ctx)
-	if errors.Is(err, errors.ErrUnsupported) {
-		a.say("this store can be used, and has no settings to check")
-		err = nil
+// checkStore returns the store's findings. The checks may take long on a large
+// cluster, so --connect-timeout applies to a single read made next to them.
+func (a *app) checkStore(ctx context.Context, store *dlmurl.Store, m *dlm.Manager) ([]dlm.Finding, error) {
+	checkCtx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	timer := time.AfterFunc(a.connectTimeout, func() { cancel(errNoResponse) })
+	defer timer.Stop()
+	go func() {
+		if _, err := m.GetLock(checkCtx, "dlm-doctor"); err == nil || errors.Is(err, dlm.ErrInvalid) {
+			timer.Stop()
+		}
+	}()
+	findings, err := m.Check(checkCtx)
+	switch {
+	case errors.Is(err, errors.ErrUnsupported):
+		a.say("%v is usable and has no settings to check", store)
+	case errors.Is(context.Cause(checkCtx), errNoResponse):
+		findings = []dlm.Finding{{
+			Check: "connection", Severity: dlm.SeverityCritical, Detail: a.timedOut(ctx, store, nil),
+			Fix: "check the URL and the server; a longer --connect-timeout may show more findings",
+		}}
+	case err != nil:
+		return nil, err
 	}
+	return append(findings, store.Notes...), nil
+}
+
+// doctor checks the store, and the clock unless that is nil.
+func (a *app) doctor(ctx context.Context, store *dlmurl.Store, m *dlm.Manager, clock *clockskew.Checker, asJSON, strict bool) error {
+	findings, err := a.checkStore(ctx, store, m)
 	if err != nil {
 		return err
 	}
@@ -103,7 +131,7 @@ func (a *app) doctor(ctx context.Context, m *dlm.Manager, clock *clockskew.Check
 		bad += count[dlm.SeverityWarning]
 	}
 	if bad > 0 {
-		return exitWith(exitUnfit, "the store is not set up well for locks: %d critical, %d warnings",
+		return exitWith(exitUnfit, "the store has problems: %d critical, %d warnings",
 			count[dlm.SeverityCritical], count[dlm.SeverityWarning])
 	}
 	return nil
@@ -122,13 +150,13 @@ func clockFindings(r clockskew.Result) []dlm.Finding {
 	case clockskew.Skewed:
 		f.Severity = dlm.SeverityWarning
 		f.Detail += "; locks depend on it only if Redis or PostgreSQL runs here"
-		f.Fix = "let a time service such as chrony keep the clock of this machine"
+		f.Fix = "run a time service such as chrony on this machine"
 	}
 	list := []dlm.Finding{f}
 	for _, e := range r.Errors {
 		list = append(list, dlm.Finding{
 			Check: "ntp", Severity: dlm.SeverityUnknown, Server: e.Server,
-			Detail: fmt.Sprintf("no valid answer: %v", e.Err),
+			Detail: fmt.Sprintf("no valid response: %v", e.Err),
 		})
 	}
 	return list
@@ -153,8 +181,10 @@ func (a *app) printFindings(findings []dlm.Finding) error {
 			fmt.Fprintf(&b, "%-*s  ", width[j], printable(cell))
 		}
 		b.WriteString(printable(f.Detail) + "\n")
-		if f.Fix != "" {
-			b.WriteString("    fix: " + printable(f.Fix) + "\n")
+		indent := "    fix: "
+		for line := range strings.Lines(f.Fix) {
+			b.WriteString(indent + printable(strings.TrimSuffix(line, "\n")) + "\n")
+			indent = "         "
 		}
 	}
 	_, err := a.Out.Write([]byte(b.String()))

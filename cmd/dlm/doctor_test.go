@@ -7,8 +7,10 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/memlock"
 )
@@ -70,9 +72,9 @@ func TestDoctor(t *testing.T) {
 			}
 			defer m.Close(context.Background())
 			var out, msg bytes.Buffer
-			a := &app{Main: &Main{Out: &out, Err: &msg}}
+			a := &app{Main: &Main{Out: &out, Err: &msg}, connectTimeout: time.Minute}
 			code := 0
-			if err := classify(a.doctor(t.Context(), m, nil, c.json, c.strict)); err != nil {
+			if err := classify(a.doctor(t.Context(), &dlmurl.Store{}, m, nil, c.json, c.strict)); err != nil {
 				exit, _ := errors.AsType[*exitError](err)
 				code = exit.code
 				a.say("%v", exit)

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -19,23 +18,27 @@ const (
 	exitNotAcquired = 75  // EX_TEMPFAIL
 	exitUnfit       = 78  // EX_CONFIG: the store's settings
 	exitLost        = 79  // the lock, not the command
+	exitMaxHold     = 124 // as timeout(1) does
 	exitCannotRun   = 126 // as shells do
 	exitNotFound    = 127 // as shells do
 	exitSignal      = 128 // plus the signal's number
 )
 
-const exitHelp = `Exit codes of dlm itself:
-  64     the command line, or a variable of the environment, is wrong
-  69     the store cannot be reached or used
-  70     something failed that should not, such as the supervision of a command
-  75     the lock was not acquired: it is held, or still held after the wait
-  78     dlm doctor has found that the store is not set up well for locks
-  79     the lock was lost while the command ran, or could not be renewed in
-         time; the command was stopped
+const exitHelp = `dlm run exits with its command's code. dlm's own codes are:
+  1      release --force found nothing to remove
+  64     invalid arguments, URL or environment variable
+  69     the store is unreachable or unusable
+  70     internal error
+  75     the lock is held (-E selects another code)
+  78     doctor found a critical problem
+  79     the lock was lost; a running command was stopped
+  124    the command was stopped by --max-hold
   126    the command cannot be executed
   127    the command was not found
-  128+n  dlm was ended by signal n
-With each of them comes a line on standard error that begins with "dlm: ".`
+  128+n  signal n ended dlm or the command
+
+A command may use the same codes. dlm explains its own failures on standard
+error, in a line that starts with "dlm: ".`
 
 // exitError ends the process with a code, after a message if there is one.
 type exitError struct {
@@ -93,13 +96,5 @@ func classify(err error) error {
 	if err == nil || errors.As(err, new(*exitError)) {
 		return err
 	}
-	code := codeOf(err)
-	switch {
-	case code != exitStore:
-	case errors.Is(err, context.DeadlineExceeded):
-		err = fmt.Errorf("no answer from the store in time: %w", err)
-	default:
-		err = fmt.Errorf("the store cannot be used: %w", err)
-	}
-	return &exitError{code: code, err: err}
+	return exitWith(codeOf(err), "%s", plainError(err))
 }

@@ -13,15 +13,13 @@ func (a *app) getCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "get KEY",
-		Short: "Show who holds a key and who waits for it",
-		Long: `Show who holds KEY, with a line for each holder, and who waits for it, first come
-first. A key that nobody holds is no error.
-
-The answer may be old by the time it is read. To do something only if the key is
-free, use: dlm run --no-wait KEY -- COMMAND`,
+		Short: "Show the holders and waiters of a key",
+		Long: `Show the holders of KEY and its waiters in queue order. A free key is not an
+error. The state can change at any time: to act only if the key is free, use
+dlm run --no-wait.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := checkKey(args[0]); err != nil {
+			if err := a.checkKey(args[0]); err != nil {
 				return err
 			}
 			return a.withManager(cmd.Context(), func(ctx context.Context, m *dlm.Manager) error {
@@ -29,6 +27,7 @@ free, use: dlm run --no-wait KEY -- COMMAND`,
 				if err != nil {
 					return err
 				}
+				info.Key = a.redact(info.Key)
 				if asJSON {
 					return output(writeJSON(a.Out, lockToJSON(info)))
 				}
@@ -36,7 +35,7 @@ free, use: dlm run --no-wait KEY -- COMMAND`,
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&asJSON, "json", false, "print an object")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }
 

@@ -14,23 +14,24 @@ const pageSize = 200
 func (a *app) lsCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use:   "ls [PREFIX]",
-		Short: "List the keys that somebody holds or waits for",
-		Long: `List the keys that begin with PREFIX and that somebody holds or waits for, in
-byte order. There is a line for each holder; WAITING counts those who wait for
-the key. Characters that are not printable are shown as in Go, within quotes.`,
+		Use:     "ls [PREFIX]",
+		Aliases: []string{"list"},
+		Short:   "List locks",
+		Long: `List the keys that start with PREFIX and have a holder or a waiter, one line per
+holder. HOLDER is [LABEL@]HOST:PID/ID. WAITING is the number of waiters.`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			prefix := ""
 			if len(args) > 0 {
 				prefix = args[0]
+				a.warnIfURL(prefix)
 			}
 			return a.withManager(cmd.Context(), func(ctx context.Context, m *dlm.Manager) error {
 				return a.list(ctx, m, prefix, asJSON)
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&asJSON, "json", false, "print an array of objects")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }
 

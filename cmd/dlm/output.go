@@ -8,6 +8,7 @@ import (
 	"strings"
 	"text/tabwriter"
 	"time"
+	"unicode/utf16"
 	"unicode/utf8"
 
 	"github.com/go-dlm/dlm"
@@ -58,6 +59,14 @@ func round(d time.Duration) time.Duration {
 	return d.Round(time.Millisecond)
 }
 
+// remaining formats the time left on a lock, or "-" if the store does not report it.
+func remaining(h dlm.HolderInfo) string {
+	if h.Remaining <= 0 {
+		return "-"
+	}
+	return round(h.Remaining).String()
+}
+
 // table writes aligned columns.
 type table struct{ w *tabwriter.Writer }
 
@@ -76,7 +85,7 @@ func (t *table) lock(info *dlm.LockInfo) {
 	key, waiting := quote(info.Key), strconv.Itoa(len(info.Waiters))
 	for _, h := range info.Holders {
 		t.row(key, quote(h.Owner), strconv.FormatInt(h.Token, 10), h.Mode.String(), round(h.Held).String(),
-			round(h.Remaining).String(), waiting)
+			remaining(h), waiting)
 	}
 	if len(info.Holders) == 0 {
 		t.row(key, "-", "-", "-", "-", "-", waiting)
@@ -133,9 +142,24 @@ func holdersToJSON(holders []dlm.HolderInfo) []holderJSON {
 	return out
 }
 
-// writeJSON writes a value on a line.
+// writeJSON writes a value on one line. Unlike encoding/json, it escapes every
+// unprintable character, such as the C1 and bidi controls that terminals obey.
 func writeJSON(w io.Writer, v any) error {
-	enc := json.NewEncoder(w)
+	var raw, escaped strings.Builder
+	enc := json.NewEncoder(&raw)
 	enc.SetEscapeHTML(false)
-	return enc.Encode(v)
+	if err := enc.Encode(v); err != nil {
+		return err
+	}
+	for _, r := range raw.String() {
+		if r == '\n' || strconv.IsPrint(r) {
+			escaped.WriteRune(r)
+			continue
+		}
+		for _, unit := range utf16.AppendRune(nil, r) {
+			fmt.Fprintf(&escaped, `\u%04x`, unit)
+		}
+	}
+	_, err := io.WriteString(w, escaped.String())
+	return err
 }

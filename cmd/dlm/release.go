@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"strconv"
 
 	"github.com/spf13/cobra"
 
@@ -12,58 +13,74 @@ func (a *app) releaseCommand() *cobra.Command {
 	var asJSON, force bool
 	var token int64
 	cmd := &cobra.Command{
-		Use:   "release --force KEY [--token N]",
-		Short: "Take a lock away from its holder",
-		Long: `Remove all locks on KEY, or the one with the token that --token gives, whoever
-holds them. What was removed is written to standard error; keep that line, it is
-the only record.
+		Use:   "release {HANDLE | --force KEY [--token N]}",
+		Short: "Release a lock by its handle, or by force",
+		Long: `Release a lock taken with dlm acquire. The exit code is 79 if it was no longer
+held.
 
-The holder is not asked. It learns of the loss at its next renewal, and works on
-until then, while somebody else can hold the key already: so release a lock only
-if its holder is known to be gone. With --token, a lock that has changed hands
-meanwhile is left alone.
-
-The exit code is 1 if there was nothing to remove.`,
+With --force, remove all locks on KEY, whoever holds them. A live holder keeps
+working until its next renewal, while another process may already hold the key,
+so do this only if the holder is gone. --token protects a lock that has changed
+hands in the meantime. The line on standard error is the only record of what was
+removed. The exit code is 1 if there was nothing to remove.`,
 		DisableFlagsInUseLine: true,
 		Args:                  cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			key := args[0]
-			switch {
-			case !force:
-				return usageError("this takes the lock away from its holder, which may be at work; if that is meant, add --force")
-			case cmd.Flags().Changed("token") && token < 1:
+			switch hasToken := cmd.Flags().Changed("token"); {
+			case hasToken && !force:
+				return usageError("--token needs --force")
+			case hasToken && token < 1:
 				return usageError("--token is %d, must be at least 1", token)
+			case !force:
+				return a.releaseHandle(cmd.Context(), args[0], asJSON)
 			}
-			if err := checkKey(key); err != nil {
+			if err := a.checkKey(args[0]); err != nil {
 				return err
 			}
 			return a.withManager(cmd.Context(), func(ctx context.Context, m *dlm.Manager) error {
-				removed, err := m.ForceRelease(ctx, key, token)
-				if err != nil && len(removed) == 0 {
-					return err
-				}
-				for _, h := range removed {
-					a.say("removed the lock on %s by force: token %d, owner %s, %s, held for %v, %v remaining",
-						quote(key), h.Token, quote(h.Owner), h.Mode, round(h.Held), round(h.Remaining))
-				}
-				if asJSON {
-					if err := writeJSON(a.Out, removedJSON{key, holdersToJSON(removed)}); err != nil {
-						return output(err)
-					}
-				}
-				switch {
-				case len(removed) > 0:
-					return err // about the others
-				case token != 0:
-					return exitWith(exitNothing, "no lock on %s has the token %d", quote(key), token)
-				}
-				return exitWith(exitNothing, "nobody holds %s", quote(key))
+				return a.forceRelease(ctx, m, args[0], token, asJSON)
 			})
 		},
 	}
 	f := cmd.Flags()
-	f.BoolVar(&force, "force", false, "needed, since the holder may be at work")
-	f.Int64Var(&token, "token", 0, "remove only the lock with this token (default: all locks on the key)")
-	f.BoolVar(&asJSON, "json", false, "also print an object with what was removed")
+	f.BoolVar(&force, "force", false, "remove another holder's lock")
+	f.Int64Var(&token, "token", 0, "with --force, remove only the lock with this fencing token")
+	f.BoolVar(&asJSON, "json", false, "print what was removed as JSON")
 	return cmd
+}
+
+func (a *app) releaseHandle(ctx context.Context, text string, asJSON bool) error {
+	h, err := dlm.ParseHandle(text)
+	if err != nil {
+		return usageError("the argument is not a complete handle from dlm acquire; to take a key away from its holder, add --force")
+	}
+	err = a.withHandle(ctx, h, func(ctx context.Context, m *dlm.Manager) error { return m.ReleaseHandle(ctx, h) })
+	if err != nil || !asJSON {
+		return err
+	}
+	holder := holderJSON{Owner: h.Value, Token: strconv.FormatInt(h.Token, 10), Mode: h.Mode.String(), TTL: h.TTL.Milliseconds()}
+	return output(writeJSON(a.Out, removedJSON{h.Key, []holderJSON{holder}}))
+}
+
+func (a *app) forceRelease(ctx context.Context, m *dlm.Manager, key string, token int64, asJSON bool) error {
+	removed, err := m.ForceRelease(ctx, key, token)
+	if err != nil && len(removed) == 0 {
+		return err
+	}
+	for _, h := range removed {
+		a.say("removed the lock on %s by force: token %d, owner %s, %s, held for %v, %s remaining",
+			quote(key), h.Token, quote(h.Owner), h.Mode, round(h.Held), remaining(h))
+	}
+	if asJSON {
+		if err := writeJSON(a.Out, removedJSON{key, holdersToJSON(removed)}); err != nil {
+			return output(err)
+		}
+	}
+	switch {
+	case len(removed) > 0:
+		return err // about the holders that were not removed
+	case token != 0:
+		return exitWith(exitNothing, "no lock on %s has the token %d", quote(key), token)
+	}
+	return exitWith(exitNothing, "nobody holds %s", quote(key))
 }

@@ -1,184 +1,133 @@
 package main
 
 import (
-	"fmt"
+	"cmp"
+	"slices"
+	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/go-dlm/dlm"
 )
 
-// runOptions are the options of `dlm run`, from flags and environment.
+const runHelp = `Wait for the lock on KEY, run COMMAND, and release the lock when COMMAND and all
+its descendants have exited. dlm renews the lock and forwards signals. If it
+cannot renew the lock, it stops COMMAND before the lock expires.
+
+To run a cron job on only one of several hosts, use --min-hold. It implies
+--no-wait unless --wait is given.
+
+COMMAND gets DLM_KEY, DLM_TOKEN (the fencing token) and DLM_DEADLINE in its
+environment. The exit code is COMMAND's, or 75 if the lock is held; see dlm help
+exit-codes. A time is a number of seconds or a duration such as 500ms, 10m or
+1d. DLM_TTL, DLM_WAIT and DLM_GRACE set the defaults of those flags.`
+
+// runOptions are the flags of dlm run. A zero duration means that it is not set.
 type runOptions struct {
-	ttl   time.Duration
-	wait  time.Duration // 0: without bound
-	grace time.Duration // 0: the default
-	now   bool          // do not wait
-	acq   dlm.AcquireOptions
-	quiet bool
+	lockOptions
+	grace, minHold, maxHold time.Duration
+	script                  string
 }
 
 func (a *app) runCommand() *cobra.Command {
 	var opts runOptions
-	var slots int
 	cmd := &cobra.Command{
-		Use:   "run [flags] KEY -- COMMAND [ARGS...]",
-		Short: "Run a command under a lock",
-		Long: `Wait for the lock on KEY, run COMMAND, and release the lock when COMMAND and all
-that it has started have ended. The lock is renewed in the background. Without
---wait or --no-wait, the wait has no bound.
-
-The exit code is that of COMMAND, or 128+n if signal n killed it. Standard input
-and outputs are COMMAND's own; messages of dlm go to standard error.
-
-COMMAND finds in its environment
-  DLM_KEY       the key
-  DLM_TOKEN     the fencing token: larger than that of every holder before
-  DLM_DEADLINE  until when the lock was sure to be held when COMMAND started, as
-                in 2006-01-02T15:04:05.999999999Z; it moves on with every renewal
-
-Signals are passed on to COMMAND's process group: INT, TERM, HUP, QUIT, USR1,
-USR2, WINCH, TSTP, CONT. At a terminal, that group is in the foreground, and if
-it is suspended, so is dlm; then nobody renews the lock, and COMMAND is killed
-unless it is resumed before the deadline. While dlm waits for the lock, INT,
-TERM, HUP and QUIT end it, and COMMAND is never started.
-
-If the lock cannot be renewed, COMMAND is stopped before anybody else can get
-it: SIGTERM comes --grace before the lock's deadline, SIGKILL a twelfth of the
-TTL, at most 2s, before it. If somebody has taken the lock away by force, SIGTERM
-comes as soon as that is noticed, and SIGKILL 250ms later. On Linux this reaches
-all descendants, also those in sessions of their own, and it holds when dlm is
-stopped or killed.
-
-What COMMAND has left running when it ends is stopped before the lock is
-released: it may end by itself within a second, then it gets SIGTERM, and SIGKILL
-when the time between the two signals above has passed. Start services through
-the service manager, not through the command.
-
-` + exitHelp + `
-COMMAND may use the same codes; the line tells them apart.
-
-Environment: DLM_BACKEND, DLM_TTL, DLM_WAIT and DLM_GRACE stand for the flags of
-these names where a flag is not given.`,
-		Example: `  dlm run nightly-report -- ./report.sh
-  dlm run --wait 10m deploy:web -- make deploy
-  dlm run --no-wait --quiet backup -- restic backup /srv || [ $? -eq 75 ]`,
+		Use:     "run [flags] KEY [--] COMMAND [ARGS...]",
+		Aliases: []string{"lock"},
+		Short:   "Run a command under a lock",
+		Long:    runHelp,
+		Example: `  dlm run -w 10m deploy -- make deploy
+  dlm run -n backup -c 'pg_dump app | gzip > app.sql.gz'
+  dlm run -q -E 0 --min-hold 5m --max-hold 1h nightly ./report.sh`,
 		DisableFlagsInUseLine: true,
-		Args: func(cmd *cobra.Command, args []string) error {
-			switch dash := cmd.ArgsLenAtDash(); {
-			case dash < 0:
-				return usageError("put -- between KEY and COMMAND, as in: dlm run KEY -- COMMAND")
-			case dash != 1:
-				return usageError("there must be one KEY before --, not %d", dash)
-			case len(args) < 2:
-				return usageError("no COMMAND after --")
-			}
-			return nil
-		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := opts.resolve(cmd, a, slots); err != nil {
-				return err
-			}
-			if err := checkKey(args[0]); err != nil {
-				return err
-			}
-			open, err := a.store()
+			key, argv, err := opts.splitArgs(a, args)
 			if err != nil {
 				return err
 			}
-			return newJob(a, opts, args[0], args[1:]).run(cmd.Context(), open)
+			if err := opts.resolve(a); err != nil {
+				return err
+			}
+			req, err := a.newRequest(&opts.lockOptions, key)
+			if err != nil {
+				return err
+			}
+			return newJob(req, &opts, argv).run(cmd.Context())
 		},
 	}
 	f := cmd.Flags()
-	f.DurationVar(&opts.ttl, "ttl", 30*time.Second, "how long the lock lasts if dlm dies; it is renewed every third of that")
-	f.DurationVar(&opts.wait, "wait", 0, "give up after this time")
-	f.BoolVar(&opts.now, "no-wait", false, "give up at once if the lock is held")
-	f.DurationVar(&opts.grace, "grace", 0, "how long before the deadline to stop COMMAND (default a third of the TTL, at most 10s)")
-	f.IntVar(&slots, "slots", 1, "how many may hold the lock together; all must ask for the same number")
-	f.BoolVar(&opts.acq.Resize, "resize", false, "put --slots in force for all who use the lock, if the store can do that")
-	f.BoolVar(&opts.acq.Shared, "shared", false, "share the lock with others that use --shared")
-	f.BoolVarP(&opts.quiet, "quiet", "q", false, "print errors only")
+	f.SetInterspersed(false)
+	opts.define(f)
+	f.StringVarP(&opts.script, "command", "c", "", "run this `text` with $SHELL -c")
+	durationVar(f, &opts.minHold, "min-hold", "", 0, "keep the lock at least this long")
+	durationVar(f, &opts.maxHold, "max-hold", "", 0, "stop COMMAND after this long and exit with 124")
+	durationVar(f, &opts.grace, "grace", "", 0, "send SIGTERM this long before the lock expires\n(default: a third of the TTL, at most 10s)")
 	return cmd
 }
 
-// resolve fills in what the environment says and checks everything.
-func (o *runOptions) resolve(cmd *cobra.Command, a *app, slots int) error {
-	given := map[string]bool{}
-	for _, v := range []struct {
-		flag, env string
-		value     *time.Duration
-	}{
-		{"ttl", "DLM_TTL", &o.ttl},
-		{"wait", "DLM_WAIT", &o.wait},
-		{"grace", "DLM_GRACE", &o.grace},
-	} {
-		source := "--" + v.flag
-		given[v.flag] = cmd.Flags().Changed(v.flag)
-		text, _ := a.LookupEnv(v.env)
-		// Asking not to wait overrides how long to wait, if that comes from
-		// the environment.
-		if !given[v.flag] && text != "" && !(v.flag == "wait" && o.now) {
-			d, err := time.ParseDuration(text)
-			if err != nil {
-				return usageError("%s is %q, must be a duration such as 30s", v.env, text)
-			}
-			*v.value, source, given[v.flag] = d, v.env, true
-		}
-		if given[v.flag] && *v.value <= 0 {
-			hint := ""
-			if v.flag == "wait" {
-				hint = "; use --no-wait to not wait at all"
-			}
-			return usageError("%s is %v, must be above 0%s", source, *v.value, hint)
-		}
+// splitArgs separates the key from the command. Flag parsing stopped at the key,
+// so the flags between the two are parsed here.
+func (o *runOptions) splitArgs(a *app, args []string) (key string, argv []string, err error) {
+	if len(args) == 0 || o.flags.ArgsLenAtDash() == 0 {
+		return "", nil, usageError("missing KEY; write dlm run KEY -- COMMAND")
 	}
-	switch {
-	case o.ttl < dlm.MinTTL || o.ttl > dlm.MaxTTL:
-		return usageError("the ttl is %v, must be between %v and %v", o.ttl, dlm.MinTTL, dlm.MaxTTL)
-	case given["wait"] && o.now:
-		return usageError("--wait and --no-wait exclude each other")
-	case slots < 1 || slots > 1<<30:
-		return usageError("--slots is %d, must be between 1 and %d", slots, 1<<30)
-	case slots > 1 && o.acq.Shared:
-		return usageError("--slots and --shared exclude each other")
-	case o.acq.Resize && (slots == 1 || o.now):
-		return usageError("--resize needs --slots of 2 or more, and does not go with --no-wait")
-	}
-	if o.grace > 0 {
-		if l := newLimits(o.ttl, o.grace); o.grace <= l.lead || o.grace > o.ttl/2 {
-			return usageError("the grace is %v, must be above %v, when the command is killed, and at most %v, half the ttl",
-				o.grace, l.lead, o.ttl/2)
+	if key, argv = args[0], args[1:]; len(argv) > 0 {
+		if err := o.flags.Parse(argv); err != nil {
+			return "", nil, a.syntaxError(err, "dlm run")
 		}
+		argv = o.flags.Args()
 	}
-	o.acq.NoWait, o.acq.Limit = o.now, slots
-	if o.acq.Shared {
-		o.acq.Limit = 0
+	help, _ := o.flags.GetBool("help")
+	switch script := o.flags.Changed("command"); {
+	case help:
+		err = pflag.ErrHelp
+	case script && len(argv) > 0:
+		err = usageError("-c takes one argument and replaces COMMAND; put the whole command in quotes")
+	case script:
+		shell, _ := a.LookupEnv("SHELL")
+		argv = []string{cmp.Or(shell, "/bin/sh"), "-c", o.script}
+	case len(argv) == 0:
+		err = usageError("missing COMMAND; write dlm run KEY -- COMMAND")
+	case o.flags.ArgsLenAtDash() < 0:
+		err = checkUnambiguous(argv)
+	}
+	return key, argv, err
+}
+
+// checkUnambiguous rejects a command without a leading -- if part of it may be
+// meant for dlm. Passing such a flag on would silently take the wrong lock.
+func checkUnambiguous(argv []string) error {
+	if slices.Contains(argv, "--") {
+		return usageError("there must be one KEY before --; if COMMAND has a -- of its own, put another right after KEY")
+	}
+	ours := []string{"--backend", "--no-wait", "--min-hold", "--max-hold", "--slots", "--ttl"}
+	for _, arg := range argv {
+		if name, _, _ := strings.Cut(arg, "="); slices.Contains(ours, name) {
+			return usageError("%s follows COMMAND; move it before KEY if it is for dlm, or else put -- before COMMAND", name)
+		}
 	}
 	return nil
 }
 
-// checkKey refuses what cannot be a key, before anything is opened.
-func checkKey(key string) error {
-	switch {
-	case key == "":
-		return usageError("KEY is empty")
-	case len(key) > dlm.MaxKeyLen:
-		return usageError("KEY has %d bytes, must have at most %d", len(key), dlm.MaxKeyLen)
-	case !utf8.ValidString(key):
-		return usageError("KEY %q is not valid UTF-8", key)
+func (o *runOptions) resolve(a *app) error {
+	if o.minHold > 0 && !o.flags.Changed("wait") && !o.flags.Changed("no-wait") {
+		o.acq.NoWait = true // a host that waited would run the job again
+	}
+	if err := cmp.Or(o.lockOptions.resolve(a), o.positiveDuration(a, "grace", "DLM_GRACE", &o.grace)); err != nil {
+		return err
+	}
+	switch lead := newLimits(o.ttl, o.grace).lead; {
+	case o.grace > 0 && (o.grace <= lead || o.grace > o.ttl/2):
+		return usageError("the grace period is %v, must be above %v (when SIGKILL is sent) and at most %v (half the TTL)",
+			o.grace, lead, o.ttl/2)
+	case min(o.minHold, o.maxHold) < 0 || max(o.minHold, o.maxHold) > dlm.MaxTTL:
+		return usageError("--min-hold and --max-hold must be between 0 and %v", dlm.MaxTTL)
+	case o.maxHold > 0 && o.minHold > o.maxHold:
+		return usageError("--min-hold is %v, must not exceed --max-hold, %v", o.minHold, o.maxHold)
+	case o.minHold > 0 && o.acq.Shared:
+		return usageError("--min-hold cannot be combined with --shared, which lets every host run the job")
 	}
 	return nil
-}
-
-// describe names what is asked for in messages.
-func (o *runOptions) describe(key string) string {
-	switch {
-	case o.acq.Shared:
-		return fmt.Sprintf("the shared lock on %s", quote(key))
-	case o.acq.Limit > 1:
-		return fmt.Sprintf("one of %d slots of %s", o.acq.Limit, quote(key))
-	}
-	return fmt.Sprintf("the lock on %s", quote(key))
 }

@@ -38,7 +38,7 @@ func TestLostByForce(t *testing.T) {
 	h.tree.Gone()
 	within(t, noticed, 2*time.Second)
 	h.expect(79)
-	if msg := h.stderr.String(); !isMessage(msg, "somebody has removed it") {
+	if msg := h.stderr.String(); !isMessage(msg, "it was removed") {
 		t.Errorf("messages %q", msg)
 	}
 }

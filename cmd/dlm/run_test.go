@@ -60,7 +60,7 @@ func TestRunCannotStart(t *testing.T) {
 		"":                              {127, "command not found"},
 		dir:                             {126, "permission denied"},
 		file("plain", "echo", 0o644):    {126, "permission denied"},
-		file("data", "\x00\x01", 0o755): {126, "#!"},
+		file("data", "\x00\x01", 0o755): {126, "not a program"},
 		file("script", "#!/no/such/program\n", 0o755): {126, "interpreter"},
 	} {
 		code, out, msg := runDLM(t, store, "run", "k", "--", command)

@@ -67,10 +67,10 @@ func (j *job) suspend() {
 	// The command may be resumed until the deadline, so put that off. And a
 	// process must not be stopped in the middle of a call to the store, where
 	// it could keep others waiting: the next one is not due for a while now.
-	ctx, cancel := context.WithTimeout(context.Background(), storePatience)
+	ctx, cancel := context.WithTimeout(context.Background(), storeTimeout)
 	defer cancel()
 	if j.lock.Extend(ctx, j.lock.TTL) == nil {
-		j.reschedule(j.limits.schedule(j.lock))
+		j.reschedule(j.schedule())
 	}
 	_ = supervise.Suspend()
 }

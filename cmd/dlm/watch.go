@@ -16,18 +16,16 @@ func (a *app) watchCommand() *cobra.Command {
 	var interval time.Duration
 	cmd := &cobra.Command{
 		Use:   "watch KEY",
-		Short: "Print a line whenever the holders or waiters of a key change",
-		Long: `Print who holds KEY and how many wait for it, now and whenever that changes,
-until a signal comes. Renewals are no change.
-
-The store is looked at once every --interval: what begins and ends in between is
-not seen.`,
+		Short: "Print changes to the holders and waiters of a key",
+		Long: `Print the state of KEY now and after each change, until interrupted. Renewals
+are not shown. The store is polled, so a lock that lasts less than --interval
+can be missed.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if interval < 10*time.Millisecond {
 				return usageError("--interval is %v, must be at least 10ms", interval)
 			}
-			if err := checkKey(args[0]); err != nil {
+			if err := a.checkKey(args[0]); err != nil {
 				return err
 			}
 			return a.withManager(cmd.Context(), func(ctx context.Context, m *dlm.Manager) error {
@@ -35,8 +33,8 @@ not seen.`,
 			})
 		},
 	}
-	cmd.Flags().DurationVar(&interval, "interval", 500*time.Millisecond, "how often to look")
-	cmd.Flags().BoolVar(&asJSON, "json", false, "print objects")
+	durationVar(cmd.Flags(), &interval, "interval", "", 500*time.Millisecond, "time between polls")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print one JSON object per line")
 	return cmd
 }
 
@@ -54,9 +52,9 @@ func (a *app) watch(ctx context.Context, m *dlm.Manager, key string, interval ti
 		case err != nil && last == "":
 			return err
 		case err != nil && !failing:
-			a.say("%v; trying again", err)
+			a.say("%s; retrying", plainError(err))
 		case err == nil && failing:
-			a.say("the store answers again")
+			a.say("the store is reachable again")
 		}
 		failing = err != nil
 		if err == nil {
@@ -89,6 +87,7 @@ func fingerprint(info *dlm.LockInfo) string {
 }
 
 func (a *app) printChange(info *dlm.LockInfo, asJSON bool) error {
+	info.Key = a.redact(info.Key)
 	now := time.Now().UTC().Format("2006-01-02T15:04:05.000Z")
 	if asJSON {
 		out := lockToJSON(info)

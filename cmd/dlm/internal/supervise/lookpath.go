@@ -13,6 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// defaultPath is what execvp(3) searches when PATH is not set.
+const defaultPath = "/bin:/usr/bin"
+
 // LookPath finds the file of a command as execvp(3) and shells do: a name with
 // a slash is a path, any other is looked for in the directories of PATH, an
 // empty one meaning the working directory. The error matches [fs.ErrNotExist],
@@ -25,7 +28,11 @@ func LookPath(name string) (string, error) {
 		return "", syscall.ENOENT
 	}
 	var found error = syscall.ENOENT
-	for _, dir := range filepath.SplitList(os.Getenv("PATH")) {
+	search, set := os.LookupEnv("PATH")
+	if !set {
+		search = defaultPath
+	}
+	for _, dir := range filepath.SplitList(search) {
 		path := filepath.Join(dir, name)
 		if !strings.Contains(path, "/") {
 			path = "./" + path
@@ -39,6 +46,20 @@ func LookPath(name string) (string, error) {
 		}
 	}
 	return "", found
+}
+
+// IsScript reports whether a file can be given to the shell. Like shells, it
+// treats a NUL byte in the first line as the mark of a binary.
+func IsScript(path string) bool {
+	f, err := os.Open(path)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	head := make([]byte, 256)
+	n, _ := f.Read(head) // an empty file is a valid script
+	line, _, _ := strings.Cut(string(head[:n]), "\n")
+	return !strings.ContainsRune(line, 0)
 }
 
 // executable returns nil if the file can be executed.

@@ -1,0 +1,94 @@
+package main
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
+)
+
+// minClaimWindow leaves time to connect, however short --min-hold is.
+const minClaimWindow = 500 * time.Millisecond
+
+// beginMinHold prepares --min-hold before the command starts.
+func (j *job) beginMinHold(ctx context.Context) error {
+	hold := j.opts.minHold
+	if hold == 0 {
+		return nil
+	}
+	// A host that was cut off can find the key free after another host's hold.
+	if took := j.lock.AcquiredAt.Sub(j.began); j.opts.acq.NoWait && took > max(hold/3*2, minClaimWindow) {
+		return exitWith(exitStore, "%v took %v to grant the lock, over two thirds of --min-hold, "+
+			"so another host may have run the job already", j.store, round(took))
+	}
+	if hold > j.lock.TTL/3*2 {
+		// Let the hold survive a crash of dlm. Where the store cannot, renewals
+		// keep the lock for as long as dlm lives.
+		ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+		defer cancel()
+		_ = j.manager.ExtendHandle(ctx, j.lock.Handle(), hold)
+	}
+	return nil
+}
+
+// releaseAfterMinHold releases the lock, but not before --min-hold has passed.
+func (j *job) releaseAfterMinHold(ctx context.Context) error {
+	end := j.lock.AcquiredAt.Add(j.opts.minHold)
+	if time.Until(end) <= 0 {
+		return j.release()
+	}
+	callCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), storeTimeout)
+	defer cancel()
+	if err := j.manager.ReleaseAfter(callCtx, j.lock, time.Until(end)); err == nil || j.lock.Err() != nil {
+		return err
+	}
+	// Find out whether the lock was lost while the command ran, as a release would.
+	if err := j.lock.Extend(callCtx, j.lock.TTL); err != nil && j.lock.Err() != nil {
+		return err
+	}
+	if !j.stayUntil(ctx, end) {
+		j.say("warning: %s ends %v before --min-hold; another host may run the job again", j.name, round(time.Until(end)))
+	}
+	if err := j.release(); err != nil {
+		j.say("warning: releasing %s after --min-hold: %s", j.name, plainError(err))
+	}
+	return nil
+}
+
+// stayUntil keeps this process, and with it the lock, alive. It returns false if
+// a signal or the loss of the lock cuts that short.
+func (j *job) stayUntil(ctx context.Context, end time.Time) bool {
+	if j.interrupted || j.tellTTY {
+		return false
+	}
+	j.notice("the command has finished; keeping %s for %v more (--min-hold)", j.name, round(time.Until(end)))
+	over := time.After(time.Until(end))
+	for {
+		select {
+		case <-over:
+			return true
+		case sig := <-j.signals:
+			if !slices.Contains(endings, sig) {
+				continue
+			}
+		case <-j.lock.Done():
+		case <-ctx.Done():
+		}
+		return false
+	}
+}
+
+// schedule returns when to stop the command: before the lock expires, or at
+// --max-hold. The supervisor enforces it even if dlm itself is stopped.
+func (j *job) schedule() supervise.Schedule {
+	s := j.limits.schedule(j.lock)
+	if j.maxEnd != supervise.Never {
+		kill := j.maxEnd.Add(j.limits.notice())
+		s = supervise.Schedule{Term: min(s.Term, j.maxEnd), Kill: min(s.Kill, kill), Hard: min(s.Hard, kill.Add(maxLead))}
+	}
+	return s
+}
+
+// pastMaxHold reports whether --max-hold is why the command is being stopped.
+func (j *job) pastMaxHold() bool { return j.maxEnd != supervise.Never && j.sched.Term == j.maxEnd }

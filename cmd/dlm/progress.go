@@ -1,0 +1,129 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/driver"
+)
+
+// envHeld lists the owner values of the enclosing dlm run processes.
+const envHeld = "DLM_HELD"
+
+// waitState is what a waiter knows about its key.
+type waitState struct {
+	holders  []string
+	position int // 0 if unknown
+}
+
+// describe formats the state for the status line.
+func (s waitState) describe(elapsed time.Duration) string {
+	text := elapsed.Truncate(time.Second).String()
+	if s.position > 0 {
+		text += fmt.Sprintf(", position %d", s.position)
+	}
+	if len(s.holders) > 0 {
+		holder := s.holders[0]
+		if i := strings.LastIndexByte(holder, '/'); i > 0 {
+			holder = holder[:i] // without the random part
+		}
+		text += ", held by " + quote(holder)
+	}
+	if len(s.holders) > 1 {
+		text += fmt.Sprintf(" and %d more", len(s.holders)-1)
+	}
+	return text
+}
+
+// acquireTrace records the responses to an acquisition, which the manager
+// reports only when the acquisition ends.
+type acquireTrace struct {
+	driver.Backend
+
+	mu      sync.Mutex
+	owner   string
+	state   waitState
+	lastErr error
+}
+
+func (t *acquireTrace) Unwrap() driver.Backend { return t.Backend }
+
+func (t *acquireTrace) Acquire(ctx context.Context, req driver.Request) (driver.Lease, error) {
+	lease, err := t.Backend.Acquire(ctx, req)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.owner = req.Owner
+	if held, ok := errors.AsType[*driver.HeldError](err); ok {
+		t.state = waitState{holders: strings.Fields(held.Holder), position: held.Position}
+	} else if ctx.Err() == nil {
+		t.lastErr = err
+	}
+	return lease, err
+}
+
+func (t *acquireTrace) snapshot() (owner string, state waitState, lastErr error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.owner, t.state, t.lastErr
+}
+
+// monitor reports the state of the key until ctx ends: every second on a
+// terminal, otherwise every minute.
+func (r *request) monitor(ctx context.Context, states chan<- waitState) {
+	_, state, _ := r.trace.snapshot()
+	if len(r.enclosing) > 0 {
+		state = r.inspect(ctx) // a conflict names only one of the holders
+	}
+	interval := time.Minute
+	if r.columns() > 0 {
+		interval = time.Second
+	}
+	for {
+		select {
+		case states <- state:
+		case <-ctx.Done():
+		}
+		if r.quiet {
+			return
+		}
+		select {
+		case <-time.After(interval):
+			state = r.inspect(ctx)
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// inspect reads the state of the key, and falls back to the last conflict.
+func (r *request) inspect(ctx context.Context) waitState {
+	// Cancelling a request can cost the connection that the lock is about to use.
+	info, err := r.manager.GetLock(context.WithoutCancel(ctx), r.key)
+	owner, state, _ := r.trace.snapshot()
+	if err != nil {
+		return state
+	}
+	state = waitState{position: 1 + slices.IndexFunc(info.Waiters, func(w dlm.WaiterInfo) bool { return w.Owner == owner })}
+	for _, h := range info.Holders {
+		state.holders = append(state.holders, h.Owner)
+	}
+	return state
+}
+
+// waitsForItself reports whether enclosing dlm run processes hold every slot.
+// Owner values are unique, so the same key in another store does not match.
+func (r *request) waitsForItself(state waitState) bool {
+	n := 0
+	for _, holder := range state.holders {
+		if slices.Contains(r.enclosing, holder) {
+			n++
+		}
+	}
+	return n >= r.opts.acq.Limit
+}

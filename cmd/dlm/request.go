@@ -1,0 +1,195 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/signal"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/dlmurl"
+)
+
+// These bound the time from a signal during the wait to the exit, to under 1s.
+const (
+	withdrawTimeout = 550 * time.Millisecond
+	leaveTimeout    = 150 * time.Millisecond
+)
+
+// request acquires one lock for dlm run or dlm acquire.
+type request struct {
+	*messenger
+	opts      *lockOptions
+	store     *dlmurl.Store
+	key       string
+	name      string   // of the lock, for messages
+	enclosing []string // see envHeld
+	detached  bool     // the lock must outlive this process
+	observer  dlm.Observer
+	began     time.Time
+	signals   chan os.Signal
+	queued    chan struct{} // receives when the store has queued the request
+	trace     acquireTrace
+
+	// Set by take.
+	manager *dlm.Manager
+	lock    *dlm.Lock
+}
+
+// newRequest validates the key and the store's URL and starts to catch signals.
+// The caller must close the request.
+func (a *app) newRequest(opts *lockOptions, key string) (*request, error) {
+	if err := a.checkKey(key); err != nil {
+		return nil, err
+	}
+	store, err := a.store()
+	if err != nil {
+		return nil, err
+	}
+	held, _ := a.LookupEnv(envHeld)
+	r := &request{
+		messenger: newMessenger(a, opts.quiet), opts: opts, store: store, key: key, name: opts.describe(key),
+		enclosing: strings.Fields(held), began: time.Now(), signals: make(chan os.Signal, 32), queued: make(chan struct{}, 1),
+	}
+	signal.Notify(r.signals, heeded(append(slices.Clone(endings), syscall.SIGUSR1, syscall.SIGUSR2)...)...)
+	if !signal.Ignored(syscall.SIGPIPE) {
+		// Writing to a closed pipe must not kill dlm while it holds the lock.
+		signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+	}
+	return r, nil
+}
+
+func (r *request) close() {
+	r.messenger.close()
+	signal.Stop(r.signals)
+}
+
+// Observe implements [dlm.Observer].
+func (r *request) Observe(e dlm.Event) {
+	if e.Kind == dlm.EventWaiting {
+		r.queued <- struct{}{} // once per acquisition
+	}
+}
+
+// acquire opens the store and takes the lock. After success, the caller must
+// close r.manager. A signal ends it within a second, even if the store hangs.
+func (r *request) acquire(parent context.Context) error {
+	ctx, cancel := context.WithCancel(parent)
+	defer cancel()
+	var takeErr error
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		takeErr = r.take(ctx)
+	}()
+	err := r.await(ctx, done)
+	r.clearStatus()
+	if err == nil {
+		if takeErr != nil && r.manager != nil {
+			closeManager(r.manager, closePatience)
+		}
+		return r.failure(ctx, takeErr)
+	}
+	cancel()
+	withdrawal := time.After(withdrawTimeout)
+	if errors.Is(err, errNoResponse) {
+		_, _, lastErr := r.trace.snapshot()
+		err = exitWith(exitStore, "%s", r.app.timedOut(parent, r.store, lastErr))
+	}
+	select {
+	case <-done:
+		if r.manager != nil {
+			closeManager(r.manager, leaveTimeout) // releases a lock that was granted meanwhile
+		}
+	case <-withdrawal:
+	}
+	return err
+}
+
+var errNoResponse = errors.New("no response within --connect-timeout")
+
+// await shows progress until done is closed, or returns a reason to give up.
+func (r *request) await(ctx context.Context, done <-chan struct{}) error {
+	var noResponse <-chan time.Time
+	// A busy file is worth waiting for, unless the user has set a limit.
+	if r.store.File == "" || r.app.globals.Changed("connect-timeout") {
+		noResponse = time.After(r.app.connectTimeout)
+	}
+	states := make(chan waitState)
+	for {
+		select {
+		case <-done:
+			return nil
+		case <-noResponse:
+			return errNoResponse
+		case <-r.queued:
+			noResponse = nil
+			go r.monitor(ctx, states)
+		case state := <-states:
+			if r.waitsForItself(state) {
+				return exitWith(exitNotAcquired, "deadlock: %s is held by an enclosing dlm run, which waits for this process; "+
+					"use another key or remove one of the two", quote(r.key))
+			}
+			r.showStatus("waiting for " + r.name + ": " + state.describe(time.Since(r.began)))
+		case sig := <-r.signals:
+			if slices.Contains(endings, sig) {
+				return exitWith(exitSignal+int(sig.(syscall.Signal)), "%v while waiting for %s", sig, r.name)
+			}
+		}
+	}
+}
+
+func (r *request) take(ctx context.Context) (err error) {
+	if r.trace.Backend, err = r.store.Open(ctx); err != nil {
+		return unavailable(ctx, r.store, err)
+	}
+	r.manager, err = dlm.NewManager(&r.trace, &dlm.LockConfig{
+		Observer: dlm.Observers(r, r.observer),
+		// Retry for all of --connect-timeout. From the seventh on, each pause is at least 1s.
+		MaxRetries: max(10, 6+int(r.app.connectTimeout/time.Second)),
+	})
+	if err != nil {
+		return err
+	}
+	if r.detached {
+		if err := checkHandles(r.manager); err != nil {
+			return err
+		}
+	}
+	if r.opts.wait > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, r.opts.wait)
+		defer cancel()
+	}
+	r.lock, err = r.manager.Acquire(ctx, r.key, r.opts.ttl, &r.opts.acq)
+	return err
+}
+
+// failure gives an error from take its message and exit code.
+func (r *request) failure(ctx context.Context, err error) error {
+	if limit, ok := errors.AsType[*dlm.LimitError](err); ok {
+		return usageError("%s is in use with --slots %d, not %d; all users of a key must agree", quote(r.key), limit.Have, limit.Want)
+	}
+	held, ok := errors.AsType[*dlm.LockConflictError](err)
+	if !ok {
+		return storeError(ctx, r.store, err)
+	}
+	text := r.name + " is held by " + quote(held.Holder)
+	switch {
+	case slices.Contains(r.enclosing, held.Holder):
+		text = r.name + " is held by an enclosing dlm run"
+	case r.quiet && r.opts.flags.Changed("conflict-exit-code"):
+		return &exitError{code: r.opts.conflictCode}
+	case held.Holder == "":
+		text = r.name + " is not available"
+	}
+	if r.opts.wait > 0 {
+		text += fmt.Sprintf(" after waiting %v", r.opts.wait)
+	}
+	return exitWith(r.opts.conflictCode, "not acquired: %s (see dlm get %s)", text, shellQuote(r.key))
+}

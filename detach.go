@@ -1,0 +1,125 @@
+package dlm
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/go-dlm/dlm/driver"
+)
+
+// Detach renews a lock once more and stops managing it. The store keeps it for
+// its TTL, even after this process exits; use the handle to extend or release
+// it. The Lock itself ends as if it had been released. After an error the lock
+// is still managed.
+//
+// A re-entered lock, or one with a MaxHold, cannot be detached.
+func (m *Manager) Detach(ctx context.Context, lock *Lock) (Handle, error) {
+	ttl, err := m.checkDetach(lock)
+	if err != nil {
+		return Handle{}, m.wrap("release", keyOf(lock), err)
+	}
+	if err := m.detachFor(ctx, lock, ttl); err != nil {
+		return Handle{}, err
+	}
+	return lock.Handle(), nil
+}
+
+// ReleaseAfter ends a lock in this process and has the store keep the key held
+// for d more, even after this process exits. It has the limits of
+// [Manager.Detach]. If d is below the lock's TTL, it also needs a fair queue
+// with no waiters; otherwise the error matches [errors.ErrUnsupported].
+//
+// After an error, check [Lock.Err]: if the lock is still held, the caller can
+// wait for d itself and then release it.
+func (m *Manager) ReleaseAfter(ctx context.Context, lock *Lock, d time.Duration) error {
+	if d < MinTTL {
+		return m.ReleaseLock(ctx, lock)
+	}
+	ttl, err := m.checkDetach(lock)
+	if err != nil {
+		return m.wrap("release", keyOf(lock), err)
+	}
+	if d >= ttl {
+		return m.detachFor(ctx, lock, d)
+	}
+	return m.wrap("release", lock.Key, m.replaceLease(ctx, lock, d))
+}
+
+// checkDetach returns the current TTL of a lock that may outlive its manager.
+func (m *Manager) checkDetach(l *Lock) (time.Duration, error) {
+	if err := errors.Join(m.checkOwn(l), m.checkHandles()); err != nil {
+		return 0, err
+	}
+	if err := l.Err(); err != nil {
+		return 0, err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if len(l.g.locks) > 1 || l.g.maxEnd != forever {
+		return 0, invalidf("a re-entered lock, or one with a MaxHold, cannot outlive its manager")
+	}
+	return l.g.lease.TTL, nil
+}
+
+func (m *Manager) detachFor(ctx context.Context, l *Lock, ttl time.Duration) error {
+	if err := m.ExtendHandle(ctx, l.Handle(), ttl); err != nil {
+		return err
+	}
+	m.mu.Lock()
+	if l.err != nil {
+		defer m.mu.Unlock()
+		return m.wrap("release", l.Key, l.err)
+	}
+	if len(l.g.locks) > 1 {
+		defer m.mu.Unlock()
+		return m.wrap("release", l.Key, invalidf("the lock was re-entered while it was being detached"))
+	}
+	m.letGo(l)
+	l.answered, l.reported = true, true // a later Release does nothing
+	m.mu.Unlock()
+	m.observe(Event{Kind: EventReleased, Key: l.Key, Value: l.Value, Token: l.Token, Mode: l.Mode, Duration: m.clock.now() - l.since})
+	return nil
+}
+
+// replaceLease shortens a lock to d. Stores never shorten a lease, so it queues
+// a second request with that TTL and releases the lock to it. The handover is
+// atomic: the key is never free in between.
+func (m *Manager) replaceLease(ctx context.Context, l *Lock, d time.Duration) error {
+	if !m.props.FairQueue || d < m.props.MinTTL {
+		return unsupported("%s cannot shorten a lease to %v", m.props.Name, d)
+	}
+	if err := m.enter(ctx); err != nil {
+		return err
+	}
+	defer m.calls.Done()
+	if l.ownContext(ctx) {
+		var cancel context.CancelFunc
+		ctx, cancel = detach(ctx)
+		defer cancel()
+	}
+	next := driver.Request{Key: l.Key, Owner: newValue(labelOf(l.Value)), TTL: d, Mode: l.Mode, Limit: l.g.limit, Enqueue: true}
+	if err := m.releaseTo(ctx, l, next); err != nil {
+		return errors.Join(err, m.withdraw(ctx, &next))
+	}
+	return nil
+}
+
+func (m *Manager) releaseTo(ctx context.Context, l *Lock, next driver.Request) error {
+	acquire := func(ctx context.Context) error {
+		_, err := m.backend.Acquire(ctx, next)
+		return err
+	}
+	err := m.callStore(ctx, "acquire", l.Key, acquire)
+	held, queued := errors.AsType[*driver.HeldError](err)
+	switch {
+	case queued && held.Position != 1:
+		return unsupported("a lease cannot be shortened while others wait for it")
+	case err != nil && !queued:
+		return err
+	}
+	if err := m.release(ctx, l); err != nil {
+		return err
+	}
+	return m.callStore(ctx, "acquire", l.Key, acquire) // confirms the handover
+}
