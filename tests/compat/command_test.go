@@ -34,7 +34,9 @@ func (c command) expectHeld(t *testing.T) {
 }
 
 type keyInfo struct {
-	Holders []struct{ Token int64 }
+	Holders []struct {
+		Token int64 `json:",string"`
+	}
 	Waiters []struct{}
 }
 
