@@ -1,0 +1,167 @@
+package link
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/go-dlm/dlm/backends/raftlock/internal/wire"
+)
+
+// ErrBroken reports that the link ended.
+var ErrBroken = errors.New("lost the connection to the leader")
+
+// Client is a node's end of a link. It is safe for concurrent use.
+type Client struct {
+	conn   net.Conn
+	broken chan struct{}
+	slots  chan struct{}
+	outbox chan *pendingCall
+	lastID atomic.Uint64
+
+	mu            sync.Mutex
+	pending       map[uint64]*pendingCall
+	subscriptions map[string]*subscription
+}
+
+type pendingCall struct {
+	frame    []byte
+	response chan *Response
+	// claimed is set by the writer to send the call, or by the caller to cancel it.
+	claimed atomic.Bool
+}
+
+// Run operates a link on conn until it fails or the leader is silent for the
+// timeout, and closes conn. It calls up once the leader has accepted the link.
+func Run(conn net.Conn, timeout time.Duration, up func(*Client)) error {
+	defer conn.Close()
+	reader := bufio.NewReader(conn)
+	if _, err := readResponse(conn, reader, timeout); err != nil {
+		return err
+	}
+	c := &Client{
+		conn: conn, broken: make(chan struct{}),
+		slots: make(chan struct{}, maxInFlight), outbox: make(chan *pendingCall, maxInFlight),
+		pending: make(map[uint64]*pendingCall), subscriptions: make(map[string]*subscription),
+	}
+	var writer sync.WaitGroup
+	writer.Go(c.writeCalls)
+	up(c)
+	for {
+		resp, err := readResponse(conn, reader, timeout)
+		if err != nil {
+			conn.Close()
+			close(c.broken)
+			writer.Wait()
+			return err
+		}
+		c.dispatch(resp)
+	}
+}
+
+func readResponse(conn net.Conn, reader *bufio.Reader, timeout time.Duration) (*Response, error) {
+	if err := conn.SetReadDeadline(time.Now().Add(timeout)); err != nil {
+		return nil, err
+	}
+	data, err := wire.ReadFrame(reader, maxResponseSize)
+	if err != nil {
+		return nil, err
+	}
+	resp := new(Response)
+	return resp, responseFormat.Decode(data, resp.layout)
+}
+
+func (c *Client) dispatch(resp *Response) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if call := c.pending[resp.id]; call != nil {
+		delete(c.pending, resp.id)
+		call.response <- resp
+	}
+	for _, e := range resp.events {
+		if s := c.subscriptions[e.Manager]; s != nil {
+			s.push(e.Event)
+		}
+	}
+}
+
+func (c *Client) writeCalls() {
+	defer c.conn.Close()
+	w := bufio.NewWriterSize(c.conn, bufferSize)
+	for {
+		select {
+		case <-c.broken:
+			return
+		case call := <-c.outbox:
+			if !call.claimed.Swap(true) {
+				if _, err := w.Write(call.frame); err != nil {
+					return
+				}
+			}
+			if len(c.outbox) == 0 && w.Flush() != nil {
+				return
+			}
+		}
+	}
+}
+
+// Broken reports whether the link has ended.
+func (c *Client) Broken() bool {
+	select {
+	case <-c.broken:
+		return true
+	default:
+		return false
+	}
+}
+
+// Do makes a call. The error is [ErrBroken] or that of ctx; sent then says
+// whether the leader may have received the call.
+func (c *Client) Do(ctx context.Context, req Request) (resp *Response, sent bool, err error) {
+	if err := send(ctx, c.broken, c.slots, struct{}{}); err != nil {
+		return nil, false, err
+	}
+	req.id = c.lastID.Add(1)
+	call := &pendingCall{frame: wire.Frame(requestFormat.Encode(req.layout)), response: make(chan *Response, 1)}
+	c.mu.Lock()
+	c.pending[req.id] = call
+	c.mu.Unlock()
+	defer c.finish(req.id)
+	if err := send(ctx, c.broken, c.outbox, call); err != nil {
+		return nil, false, err
+	}
+	select {
+	case resp := <-call.response:
+		return resp, true, nil
+	case <-ctx.Done():
+		err = ctx.Err()
+	case <-c.broken:
+		err = ErrBroken
+	}
+	if len(call.response) > 0 {
+		return <-call.response, true, nil
+	}
+	return nil, call.claimed.Swap(true), err
+}
+
+func (c *Client) finish(id uint64) {
+	c.mu.Lock()
+	delete(c.pending, id)
+	c.mu.Unlock()
+	<-c.slots
+}
+
+func send[T any](ctx context.Context, broken <-chan struct{}, ch chan<- T, v T) error {
+	select {
+	case ch <- v:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-broken:
+		return ErrBroken
+	}
+}

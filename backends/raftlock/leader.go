@@ -1,0 +1,128 @@
+package raftlock
+
+import (
+	"context"
+	"errors"
+	"net"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/go-dlm/dlm/backends/raftlock/internal/link"
+	"github.com/go-dlm/dlm/backends/raftlock/internal/state"
+)
+
+// leadWhenElected serves calls whenever this node is the leader.
+func (n *Node) leadWhenElected() {
+	for n.ctx.Err() == nil {
+		_, unchanged := n.leaderChange.load()
+		for n.raft.State() == raft.Leader && unchanged.Err() == nil {
+			err := n.lead(unchanged)
+			n.cfg.Logger.Debug("stopped serving as the leader", "reason", err)
+			sleep(unchanged, n.cfg.retryPause())
+		}
+		<-unchanged.Done()
+	}
+}
+
+// proposer writes the log for one period of leadership. It has one entry in
+// flight; the calls that arrive meanwhile share the next.
+type proposer struct {
+	node   *Node
+	clock  state.Clock
+	resign context.CancelFunc
+}
+
+// lead serves calls until a commit fails or ctx ends. Then all links break, and
+// their nodes retry the calls that got no response.
+func (n *Node) lead(ctx context.Context) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	p := &proposer{node: n, resign: cancel}
+	if err := p.takeOver(); err != nil {
+		return err
+	}
+	server := link.NewServer(ctx, n.cfg.stallTimeout(), n.fsm.query)
+	n.session.store(server)
+	defer n.session.store(nil)
+	// Ticks record the time, so that a failover does not restart leases.
+	tick := time.NewTimer(n.cfg.HeartbeatTimeout)
+	defer tick.Stop()
+	for {
+		batch := server.Next(tick.C)
+		tick.Reset(n.cfg.HeartbeatTimeout)
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		if batch.Empty() && !n.fsm.stats().NeedsTicks() {
+			continue
+		}
+		outcome, err := p.commit(batch.Ops)
+		if err != nil {
+			return err
+		}
+		server.Respond(batch, outcome)
+	}
+}
+
+// takeOver waits for the entries of earlier leaders and starts the clock.
+func (p *proposer) takeOver() error {
+	n := p.node
+	term := n.raft.CurrentTerm()
+	if err := p.withWatchdog(func() error { return n.raft.Barrier(0).Error() }); err != nil {
+		return err
+	}
+	p.clock = n.fsm.newClock(term)
+	cluster := n.currentCluster()
+	origin := Backup{TokenFloor: cluster.TokenFloor, GrantDelay: cluster.GrantDelay}
+	_, err := p.commit([]state.Op{origin.op(state.Initialize)})
+	return err
+}
+
+func (p *proposer) commit(ops []state.Op) (outcome state.Outcome, err error) {
+	entry := p.clock.Stamp(time.Now(), p.node.cfg.limits(), ops)
+	err = p.withWatchdog(func() error {
+		future := p.node.raft.Apply(entry.Encode(), 0)
+		if err := future.Error(); err != nil {
+			return err
+		}
+		outcome = future.Response().(state.Outcome)
+		return outcome.Err
+	})
+	return outcome, err
+}
+
+var errStalled = errors.New("a commit is overdue")
+
+// withWatchdog runs a commit. Heartbeats bypass the leader's disk, so a leader
+// with a stalled disk would stay in office. While the commit is overdue the
+// transport withholds them, and the followers elect another node.
+func (p *proposer) withWatchdog(commit func() error) error {
+	n := p.node
+	fired := make(chan struct{})
+	watchdog := time.AfterFunc(n.cfg.stallTimeout(), func() {
+		defer close(fired)
+		n.stalled.Store(true)
+		p.resign()
+		n.cfg.Logger.Warn("a commit is overdue; giving up leadership", "timeout", n.cfg.stallTimeout())
+	})
+	err := commit()
+	if !watchdog.Stop() {
+		<-fired
+		n.stalled.Store(false)
+		return errStalled
+	}
+	return err
+}
+
+// awaitSession returns the link server, and waits briefly for a takeover to end.
+func (n *Node) awaitSession() (*link.Server, bool) {
+	return n.session.await(n.ctx, time.Now().Add(n.cfg.HeartbeatTimeout), func(s *link.Server) bool { return s != nil })
+}
+
+func (n *Node) serveLink(conn net.Conn, from string) {
+	defer conn.Close()
+	if server, ok := n.awaitSession(); ok {
+		server.Serve(conn, from)
+	}
+}

@@ -1,0 +1,195 @@
+package raftlock
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/go-dlm/dlm/driver"
+)
+
+type member struct {
+	endpoint
+	voter bool
+}
+
+// members returns the latest membership in this node's log.
+func (n *Node) members() (list []member) {
+	for _, s := range n.raft.GetConfiguration().Configuration().Servers {
+		list = append(list, member{parseEndpoint(s.Address), s.Suffrage == raft.Voter})
+	}
+	return list
+}
+
+func (n *Node) member(id string) (member, bool) {
+	for _, m := range n.members() {
+		if m.ID == id {
+			return m, true
+		}
+	}
+	return member{}, false
+}
+
+func (n *Node) votersExcept(id string) []member {
+	return slices.DeleteFunc(n.members(), func(m member) bool { return !m.voter || m.ID == id })
+}
+
+// resolve finds a member by its ID, name or peer address.
+func (n *Node) resolve(ref string) (member, error) {
+	matches := slices.DeleteFunc(n.members(), func(m member) bool { return ref != m.ID && ref != m.Name && ref != m.Addr })
+	switch len(matches) {
+	case 0:
+		return member{}, fmt.Errorf("%w: the cluster has no member %q", driver.ErrInvalid, ref)
+	case 1:
+		return matches[0], nil
+	}
+	return member{}, fmt.Errorf("%w: %d members are named %q; use the ID", driver.ErrInvalid, len(matches), ref)
+}
+
+// AddMember adds the running node at a peer address, which was started with
+// [Config.AwaitAdd]. It returns once that node has caught up and votes. A member
+// that had the same address is replaced.
+func (n *Node) AddMember(ctx context.Context, addr string) (Member, error) {
+	if !isDialable(addr) {
+		return Member{}, fmt.Errorf("%w: peer address %.255q is not a host:port", driver.ErrInvalid, addr)
+	}
+	info, err := n.controlLeader(ctx, controlRequest{Action: actionAdd, Member: addr})
+	if err != nil {
+		return Member{}, err
+	}
+	for {
+		if m, _ := n.member(info.Self.ID); m.voter {
+			return n.probeAll(ctx, []member{m})[0].describe(), nil
+		}
+		if err := n.interrupted(ctx); err != nil {
+			return Member{}, fmt.Errorf("raftlock: node %s was added, and will vote once it has caught up: %w", info.Self.Name, err)
+		}
+		sleep(ctx, n.cfg.retryPause())
+	}
+}
+
+// RemoveMember removes the member with this ID, name or peer address. It refuses
+// unless a majority of the remaining voters is reachable. A removed node keeps
+// running, but serves no calls.
+func (n *Node) RemoveMember(ctx context.Context, member string) error {
+	target, _ := n.resolve(member) // the leader's view decides
+	if _, err := n.controlLeader(ctx, controlRequest{Action: actionRemove, Member: member}); err != nil {
+		return err
+	}
+	// The removal is committed. This lets the next Status of this node show it.
+	n.pollBriefly(ctx, func() bool {
+		_, listed := n.member(target.ID)
+		return !listed
+	})
+	return nil
+}
+
+// pollBriefly reports whether a condition comes true within the stall timeout.
+func (n *Node) pollBriefly(ctx context.Context, condition func() bool) bool {
+	ctx, cancel := context.WithTimeout(ctx, n.cfg.stallTimeout())
+	defer cancel()
+	for !condition() {
+		if !sleep(ctx, n.cfg.retryPause()) {
+			return false
+		}
+	}
+	return true
+}
+
+// addNonvoter adds a node, or updates a member's name and address. The node asks
+// for its promotion when it has caught up. This runs on the leader.
+func (n *Node) addNonvoter(ctx context.Context, addr string) (nodeInfo, error) {
+	info, err := n.probe(ctx, endpoint{Addr: addr})
+	if err == nil && info.Self.Addr != addr {
+		_, err = n.probe(ctx, info.Self)
+	}
+	if err != nil {
+		return info, fmt.Errorf("raftlock: the leader cannot add %s: %w", addr, err)
+	}
+	node := info.Self
+	if known, _ := n.member(node.ID); known.endpoint == node {
+		return info, nil
+	}
+	if err := n.checkCandidate(ctx, info); err != nil {
+		return info, err
+	}
+	for _, old := range n.members() {
+		if old.Addr == node.Addr && old.ID != node.ID {
+			if err := n.remove(ctx, old.ID); err != nil {
+				return info, err
+			}
+		}
+	}
+	return info, n.awaitChange("member added", node, n.raft.AddNonvoter(node.raftID(), node.raftAddr(), 0, 0))
+}
+
+func (n *Node) checkCandidate(ctx context.Context, candidate nodeInfo) error {
+	for _, info := range []nodeInfo{n.info(), candidate} {
+		if info.Standalone {
+			return fmt.Errorf("%w: node %s is standalone; restart it with the addresses of its peers", driver.ErrInvalid, info.Self.Name)
+		}
+	}
+	node := candidate.Self
+	known, isMember := n.member(node.ID)
+	if !isMember {
+		if candidate.LastIndex > 0 {
+			return fmt.Errorf("%w: node %s was removed; restart it on an empty data directory", driver.ErrInvalid, node.Name)
+		}
+		return nil
+	}
+	if original, err := n.probe(ctx, known.endpoint); err == nil && original.Self != node {
+		return fmt.Errorf("%w: node %s runs on a copy of the data directory of %s", driver.ErrInvalid, node.Name, known.Name)
+	}
+	return nil
+}
+
+// promote makes a member a voter. This runs on the leader.
+func (n *Node) promote(ref string) error {
+	m, err := n.resolve(ref)
+	if err != nil || m.voter {
+		return err
+	}
+	return n.awaitChange("member promoted to voter", m.endpoint, n.raft.AddVoter(m.raftID(), m.raftAddr(), 0, 0))
+}
+
+// remove runs on the leader, which leaves its own removal to its successor.
+func (n *Node) remove(ctx context.Context, ref string) error {
+	m, err := n.resolve(ref)
+	if err != nil {
+		return err
+	}
+	remaining := n.probeAll(ctx, n.votersExcept(m.ID))
+	if reachable, voters := countVoters(remaining); reachable <= voters/2 {
+		return fmt.Errorf("%w: removing %s would leave %d reachable voters of %d, which is no majority",
+			driver.ErrInvalid, m.Name, reachable, voters)
+	}
+	if m.ID != n.self.ID {
+		return n.awaitChange("member removed", m.endpoint, n.raft.RemoveServer(m.raftID(), 0, 0))
+	}
+	if _, err := n.transfer(ctx, ""); err != nil {
+		return err
+	}
+	return errNotLeader
+}
+
+func countVoters(members []probed) (reachable, voters int) {
+	for _, m := range members {
+		if m.voter {
+			voters++
+			if m.err == nil {
+				reachable++
+			}
+		}
+	}
+	return reachable, voters
+}
+
+func (n *Node) awaitChange(event string, node endpoint, change raft.Future) error {
+	if err := change.Error(); err != nil {
+		return fmt.Errorf("raftlock: the membership change for %s was not confirmed: %w", node.Name, err)
+	}
+	n.cfg.Logger.Info(event, "id", node.ID, "name", node.Name, "addr", node.Addr)
+	return nil
+}

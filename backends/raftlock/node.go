@@ -1,0 +1,197 @@
+package raftlock
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/go-dlm/dlm/backends/raftlock/internal/link"
+	"github.com/go-dlm/dlm/backends/raftlock/internal/peer"
+	"github.com/go-dlm/dlm/backends/raftlock/internal/storage"
+)
+
+// cachedEntries is how many recent log entries stay in memory.
+const cachedEntries = 128
+
+// Node is one member of a cluster. It is safe for concurrent use.
+type Node struct {
+	cfg    Config
+	self   endpoint
+	libLog *libraryLogger
+	store  *storage.Store
+	port   *peer.Port
+	stream *streamLayer
+	fsm    *fsm
+	raft   *raft.Raft
+
+	ctx      context.Context // ends when the node halts
+	cancel   context.CancelCauseFunc
+	started  chan struct{} // closed once raft is set
+	done     chan struct{}
+	closeErr error // set before done is closed
+
+	leaderChange *watched[struct{}]
+	uplink       *watched[*link.Client] // to the leader
+	session      *watched[*link.Server] // not nil while this node leads
+	joinErr      *watched[error]        // why the node is not yet a voter
+	stalled      atomic.Bool            // the commit watchdog has fired
+	controlTurn  chan struct{}          // serializes membership changes and transfers
+
+	clusterMu sync.Mutex
+	cluster   storage.Cluster
+}
+
+// Start opens the data directory and starts a node. It does not wait for a
+// leader; [Node.WaitReady] does.
+func Start(cfg Config) (n *Node, err error) {
+	defer func() {
+		if err != nil && cfg.Listener != nil {
+			cfg.Listener.Close()
+		}
+	}()
+	if err := cfg.prepare(); err != nil {
+		return nil, err
+	}
+	store, err := storage.Open(cfg.Dir, newLibraryLogger(cfg.Logger))
+	if err != nil {
+		return nil, storageError(cfg.Dir, err)
+	}
+	return startOn(cfg, store, defaultCompaction)
+}
+
+// startOn starts a node with a prepared configuration. The node owns the store.
+func startOn(cfg Config, store *storage.Store, policy compaction) (*Node, error) {
+	ctx, cancel := context.WithCancelCause(context.Background())
+	n := &Node{
+		cfg: cfg, self: endpoint{ID: store.Identity.Node, Name: cfg.Name, Addr: cfg.Advertise},
+		libLog: newLibraryLogger(cfg.Logger), store: store, cluster: store.Identity.Cluster,
+		ctx: ctx, cancel: cancel, started: make(chan struct{}), done: make(chan struct{}),
+		leaderChange: newWatched[struct{}](ctx), joinErr: newWatched[error](ctx),
+		uplink: newWatched[*link.Client](ctx), session: newWatched[*link.Server](ctx),
+		controlTurn: make(chan struct{}, 1),
+	}
+	n.fsm = newFSM(ctx, policy.threshold, n.haltOnStorage)
+	n.stream = newStreamLayer(n)
+	n.port = peer.NewPort(peer.Config{
+		ID: n.self.ID, Listener: cfg.Listener, Dial: cfg.Dial, TLS: cfg.TLS.config(), Timeout: cfg.probeTimeout(),
+		Route:   n.route,
+		Refused: func(err error) { n.libLog.Error("refused a peer connection", "error", err) },
+	})
+	if err := n.startRaft(policy); err != nil {
+		n.haltOnStorage(err)
+		return nil, errors.Join(n.Err(), store.Close())
+	}
+	if size := len(n.members()); size > 1 && cfg.standalone() {
+		n.halt(&ConfigError{Field: "Peers", Problem: fmt.Sprintf("is required: the data directory belongs to a cluster of %d", size)})
+	}
+	go n.run()
+	if err := n.Err(); err != nil {
+		<-n.done
+		return nil, err
+	}
+	return n, nil
+}
+
+func (n *Node) startRaft(policy compaction) error {
+	conf := raft.DefaultConfig()
+	conf.LocalID = raft.ServerID(n.self.ID)
+	conf.HeartbeatTimeout = n.cfg.HeartbeatTimeout
+	conf.ElectionTimeout = n.cfg.HeartbeatTimeout
+	conf.LeaderLeaseTimeout = n.cfg.HeartbeatTimeout // no grant or read relies on it
+	conf.CommitTimeout = n.cfg.HeartbeatTimeout / 10
+	conf.SnapshotThreshold = math.MaxUint64 // compactLog counts bytes instead
+	conf.TrailingLogs = policy.trailingEntries
+	conf.ShutdownOnRemove = false
+	conf.NoLegacyTelemetry = true
+	conf.Logger = n.libLog
+
+	log := storage.FailStop(n.store.Log, n.haltOnStorage)
+	cache, err := raft.NewLogCache(cachedEntries, log)
+	if err != nil {
+		return err
+	}
+	transport := newTransport(n)
+	if n.raft, err = raft.NewRaft(conf, n.fsm, cache, log, n.store.Snapshots, transport); err != nil {
+		return errors.Join(err, transport.Close())
+	}
+	close(n.started)
+	// The filter runs synchronously, so no change is dropped.
+	n.raft.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
+		if _, ok := o.Data.(raft.LeaderObservation); ok {
+			n.leaderChange.store(struct{}{})
+		}
+		return false
+	}))
+	return nil
+}
+
+// run operates the node until it halts, then frees its resources.
+func (n *Node) run() {
+	n.port.Start()
+	var tasks sync.WaitGroup
+	for _, task := range []func(){n.maintainMembership, n.maintainUplink, n.leadWhenElected, n.compactLog} {
+		tasks.Go(task)
+	}
+	tasks.Wait()
+	n.port.Close()
+	n.port.Wait()
+	// Raft stops last: a future that is pending at its shutdown may never resolve.
+	n.closeErr = errors.Join(n.raft.Shutdown().Error(), n.store.Close())
+	if err := n.Err(); err != nil {
+		n.cfg.Logger.Error("node stopped", "error", err)
+	}
+	close(n.done)
+}
+
+// halt stops the node. Once it returns, the node sends and applies nothing.
+func (n *Node) halt(cause error) {
+	n.cancel(cause)
+	n.port.Close()
+}
+
+func (n *Node) haltOnStorage(err error) { n.halt(storageError(n.cfg.Dir, err)) }
+
+// Close stops the node. A leader first tries to transfer its leadership. The
+// node stays a member, and locks stay held. Close the node's managers first.
+func (n *Node) Close() error {
+	if n.ctx.Err() == nil && n.raft.State() == raft.Leader && len(n.members()) > 1 {
+		ctx, cancel := context.WithTimeout(n.ctx, n.cfg.stallTimeout())
+		defer cancel()
+		if _, err := n.control(ctx, n.self, controlRequest{Action: actionTransfer}); err != nil {
+			n.cfg.Logger.Warn("stopping without a leadership transfer", "error", err)
+		}
+	}
+	n.halt(errStopped)
+	<-n.done
+	return n.closeErr
+}
+
+// Done is closed when the node has stopped, after Close or a fatal error.
+func (n *Node) Done() <-chan struct{} { return n.done }
+
+// Err returns the fatal error that stopped the node, or nil.
+func (n *Node) Err() error {
+	if err := context.Cause(n.ctx); !errors.Is(err, errStopped) {
+		return err
+	}
+	return nil
+}
+
+// ID returns the node's ID, which lasts as long as its data directory.
+func (n *Node) ID() string { return n.self.ID }
+
+// Addr returns the advertised peer address, or "" if the node has no peer port.
+func (n *Node) Addr() string { return n.self.Addr }
+
+// MaxTTL returns [Config.MaxTTL], or its default.
+func (n *Node) MaxTTL() time.Duration { return n.cfg.MaxTTL }
+
+// interrupted returns an error if ctx has ended or the node has halted.
+func (n *Node) interrupted(ctx context.Context) error { return cmp.Or(ctx.Err(), context.Cause(n.ctx)) }

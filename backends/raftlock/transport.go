@@ -1,0 +1,179 @@
+package raftlock
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/go-dlm/dlm/backends/raftlock/internal/peer"
+)
+
+// pooledConns is the number of idle Raft connections kept for each peer.
+const pooledConns = 2
+
+// endpoint identifies a node. All of it goes into the node's Raft address, so
+// the membership records names and each dial knows the ID to expect.
+type endpoint struct {
+	ID   string `json:"id"`
+	Name string `json:"name"`
+	Addr string `json:"addr"`
+}
+
+func (e endpoint) Network() string { return "dlm-peer" }
+
+func (e endpoint) String() string { return e.ID + " " + e.Name + " " + e.Addr }
+
+func (e endpoint) raftID() raft.ServerID { return raft.ServerID(e.ID) }
+
+func (e endpoint) raftAddr() raft.ServerAddress { return raft.ServerAddress(e.String()) }
+
+func parseEndpoint(addr raft.ServerAddress) endpoint {
+	id, rest, _ := strings.Cut(string(addr), " ")
+	name, hostPort, _ := strings.Cut(rest, " ")
+	return endpoint{ID: id, Name: name, Addr: hostPort}
+}
+
+func (n *Node) dial(ctx context.Context, to endpoint, service peer.Service) (net.Conn, error) {
+	return n.port.Dial(ctx, to.Addr, peer.Hello{Service: service, Cluster: n.currentCluster(), To: to.ID})
+}
+
+// route picks the handler of an incoming connection.
+func (n *Node) route(h peer.Hello) (peer.Handler, error) {
+	if err := n.checkCluster(h); err != nil {
+		return nil, err
+	}
+	switch h.Service {
+	case peer.Raft:
+		return n.stream.deliver, nil
+	case peer.Link:
+		return func(c net.Conn) { n.serveLink(c, h.From) }, nil
+	case peer.Control:
+		return n.serveControl, nil
+	}
+	return nil, fmt.Errorf("unknown service %q", h.Service)
+}
+
+// streamLayer gives the Raft library its share of the peer port.
+type streamLayer struct {
+	node     *Node
+	incoming chan net.Conn
+	closed   chan struct{}
+}
+
+func newStreamLayer(n *Node) *streamLayer {
+	return &streamLayer{node: n, incoming: make(chan net.Conn), closed: make(chan struct{})}
+}
+
+func (s *streamLayer) deliver(c net.Conn) {
+	select {
+	case s.incoming <- c:
+	case <-s.closed:
+		c.Close()
+	}
+}
+
+func (s *streamLayer) Accept() (net.Conn, error) {
+	select {
+	case c := <-s.incoming:
+		return c, nil
+	case <-s.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+func (s *streamLayer) Close() error {
+	close(s.closed)
+	return nil
+}
+
+func (s *streamLayer) Addr() net.Addr { return s.node.self }
+
+func (s *streamLayer) Dial(addr raft.ServerAddress, _ time.Duration) (net.Conn, error) {
+	return s.node.dial(s.node.ctx, parseEndpoint(addr), peer.Raft)
+}
+
+// transport adapts the library's transport for quick recovery from failures.
+type transport struct {
+	*raft.NetworkTransport
+	node *Node
+}
+
+func newTransport(n *Node) transport {
+	return transport{node: n, NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		Stream: n.stream, Logger: n.libLog, Timeout: n.cfg.stallTimeout(), MaxPool: pooledConns,
+		MaxRPCsInFlight:         1, // the proposer has one entry in flight
+		MsgpackUseNewTimeFormat: true,
+	})}
+}
+
+// SetHeartbeatHandler declines the library's fast path for heartbeats. It changes
+// the term concurrently with the main loop, which may be appending as the leader.
+func (transport) SetHeartbeatHandler(func(raft.RPC)) {}
+
+func (t transport) AppendEntries(
+	id raft.ServerID, addr raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
+	if t.node.stalled.Load() {
+		return errStalled
+	}
+	err := t.NetworkTransport.AppendEntries(id, addr, req, resp)
+	if heartbeat := req.PrevLogEntry == 0 && len(req.Entries) == 0; err != nil && !heartbeat {
+		t.awaitFollower(parseEndpoint(addr), req.Term)
+	}
+	return err
+}
+
+func (t transport) InstallSnapshot(
+	id raft.ServerID, addr raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader,
+) error {
+	err := t.NetworkTransport.InstallSnapshot(id, addr, req, resp, data)
+	if err != nil {
+		t.awaitFollower(parseEndpoint(addr), req.Term)
+	}
+	return err
+}
+
+// awaitFollower holds back a replication failure until the follower is reachable.
+// The library doubles its pause with each failure, up to 10s. A follower that has
+// returned would not count toward the majority for that long.
+func (t transport) awaitFollower(follower endpoint, term uint64) {
+	n := t.node
+	<-n.started
+	for n.raft.State() == raft.Leader && n.raft.CurrentTerm() == term {
+		if m, _ := n.member(follower.ID); m.endpoint != follower {
+			return
+		}
+		if _, err := n.probe(n.ctx, follower); err == nil || !sleep(n.ctx, n.cfg.pollInterval()) {
+			return
+		}
+	}
+}
+
+func (t transport) RequestPreVote(
+	id raft.ServerID, addr raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
+) error {
+	return skipStaleConns(func() error { return t.NetworkTransport.RequestPreVote(id, addr, req, resp) })
+}
+
+func (t transport) RequestVote(
+	id raft.ServerID, addr raft.ServerAddress, req *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
+) error {
+	return skipStaleConns(func() error { return t.NetworkTransport.RequestVote(id, addr, req, resp) })
+}
+
+// skipStaleConns repeats a request until it has had a new connection. Each pooled
+// connection to a peer that has restarted would cost one round of the election.
+func skipStaleConns(request func() error) (err error) {
+	for range pooledConns + 1 {
+		if err = request(); err == nil || errors.Is(err, context.DeadlineExceeded) {
+			break
+		}
+	}
+	return err
+}
