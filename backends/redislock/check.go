@@ -73,7 +73,7 @@ func (b *Backend) Check(ctx context.Context) ([]driver.Finding, error) {
 // checkServer checks what a client leads to: a server, or the primaries of a
 // cluster. An empty name means that findings name the server's address.
 func checkServer(ctx context.Context, client redis.UniversalClient, name string, opts *Options) []driver.Finding {
-	if cluster, ok := client.(*redis.ClusterClient); ok {
+	if cluster, ok := asCluster(client); ok {
 		return checkNodes(ctx, cluster, name, opts)
 	}
 	c := newCheck(client, name, opts)
@@ -173,7 +173,7 @@ type check struct {
 
 func newCheck(client redis.UniversalClient, name string, opts *Options) *check {
 	c := &check{client: client, calls: newDispatcher(client, 0, 0), server: name, opts: opts, tag: probeTag}
-	if single, ok := client.(*redis.Client); ok && name == "" && !isFailover(single) {
+	if single, ok := asSingle(client); ok && name == "" && !isFailover(single) {
 		c.server = single.Options().Addr
 	}
 	return c
@@ -239,6 +239,10 @@ func (c *check) run(ctx context.Context) {
 		how = "over TLS"
 	}
 	c.ok(checkConnection, "answers within %v, %s", short(took), how)
+	if sharesMainPool(c.client) {
+		c.add(checkConnection, driver.SeverityWarning,
+			"PipelinePoolSize is negative, so blocking commands of the application can delay renewals until locks expire", fixPool)
+	}
 	c.version()
 	if !c.role() {
 		return
@@ -266,7 +270,7 @@ func (c *check) failed(err error) {
 	says, spoke := serverSays(err)
 	cause := reason(err)
 	hint := ""
-	if single, ok := c.client.(*redis.Client); ok && isFailover(single) {
+	if single, ok := asSingle(c.client); ok && isFailover(single) {
 		hint = "; it is found through Sentinel, so check that the sentinels run and know the name of the primary"
 	}
 	switch {
@@ -308,7 +312,7 @@ const fixTLS = "set TLSConfig (rediss:// in a URL) exactly if the server's port 
 // or without, and adds a finding if so. Either mistake shows as a connection
 // that ends or is silent. Nothing secret is sent.
 func (c *check) mistakesTLS(ctx context.Context, err error) bool {
-	single, ok := c.client.(*redis.Client)
+	single, ok := asSingle(c.client)
 	if _, spoke := serverSays(err); !ok || spoke || isFailover(single) || notConnected(err) && !isTimeout(err) {
 		return false
 	}
@@ -363,7 +367,7 @@ func isTimeout(err error) bool {
 }
 
 func (c *check) encrypted() bool {
-	single, ok := c.client.(*redis.Client)
+	single, ok := asSingle(c.client)
 	return ok && single.Options().TLSConfig != nil
 }
 
@@ -764,7 +768,7 @@ func (c *check) cluster(ctx context.Context) bool {
 
 // followers looks at the replicas, which a failover makes primaries.
 func (c *check) followers(ctx context.Context) {
-	single, ok := c.client.(*redis.Client)
+	single, ok := asSingle(c.client)
 	if !ok {
 		return
 	}
@@ -901,7 +905,7 @@ func bytesText(n int64) string {
 
 // user is the name that the client gives.
 func (c *check) user() string {
-	if single, ok := c.client.(*redis.Client); ok && single.Options().Username != "" {
+	if single, ok := asSingle(c.client); ok && single.Options().Username != "" {
 		return single.Options().Username
 	}
 	return "default"
@@ -932,11 +936,11 @@ func (c *check) aclFix() string {
 	if c.quorum {
 		commands = append(commands, "get", "set", "lastsave")
 	}
-	_, cluster := c.client.(*redis.ClusterClient)
+	_, cluster := asCluster(c.client)
 	if cluster || c.nodes {
 		commands = append(commands, "command", "asking", "readonly", "cluster|info", "cluster|slots")
 	}
-	if single, ok := c.client.(*redis.Client); ok && single.Options().DB != 0 {
+	if single, ok := asSingle(c.client); ok && single.Options().DB != 0 {
 		commands = append(commands, "select")
 	}
 	prefix := globEscaper.Replace(c.opts.Prefix)

@@ -67,7 +67,7 @@ func unreached(err error) bool {
 		return false
 	}
 	_, answered := serverSays(err)
-	return !answered || redis.IsClusterDownError(err) || redis.IsLoadingError(err)
+	return !answered || redis.IsClusterDownError(err) || redis.IsLoadingError(err) || redis.IsReadOnlyError(err)
 }
 
 // route is where a call is sent.

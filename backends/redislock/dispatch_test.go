@@ -56,32 +56,17 @@ func undialled(t *testing.T) *dispatcher {
 func TestGivenUpIsNotSent(t *testing.T) {
 	t.Parallel()
 	d := undialled(t)
-	_, _, err := d.do(&call{
-		ctx: t.Context(), script: quorumAcquireScript, owner: "a", tracked: true, over: func() bool { return true },
+	_, err := d.do(&call{
+		ctx: t.Context(), script: quorumAcquireScript, owners: []string{"a"}, tracked: true, over: func() bool { return true },
 	})
 	if !errors.Is(err, driver.ErrNotApplied) {
 		t.Errorf("%v, want it not applied", err)
 	}
-	if len(d.adrift) > 0 {
+	if len(d.tracked) > 0 {
 		t.Error("it is waited for")
 	}
-	if err := d.await(t.Context(), "a"); err != nil {
+	if err := d.awaitTracked(t.Context(), "a"); err != nil {
 		t.Error(err)
-	}
-}
-
-// What the server says to a repetition is not said of the first time.
-func TestRepetitionRefused(t *testing.T) {
-	t.Parallel()
-	d := undialled(t)
-	for _, text := range []string{"MOVED 1 127.0.0.1:1", "READONLY no", "OOM no", "NOPERM no", "LOADING no"} {
-		for _, repeated := range []bool{false, true} {
-			_, _, err := d.result(&call{err: nestedError(text), repeated: repeated})
-			certain := errors.Is(err, driver.ErrNotApplied) || errors.Is(err, driver.ErrInvalid)
-			if certain == repeated {
-				t.Errorf("%s, repeated %v: %v", text, repeated, err)
-			}
-		}
 	}
 }
 
@@ -131,7 +116,7 @@ func TestRepliesThatSayNothing(t *testing.T) {
 		{"node gone from a cluster", cluster, redis.ErrClosed, true},
 		{"client closed", single, redis.ErrClosed, false},
 	} {
-		_, _, err := tc.d.result(&call{err: tc.err})
+		_, err := tc.d.result(&call{ctx: t.Context(), err: tc.err})
 		if certain := errors.Is(err, driver.ErrNotApplied) || errors.Is(err, driver.ErrInvalid); certain != tc.certain {
 			t.Errorf("%s: %v", tc.name, err)
 		}
@@ -173,7 +158,7 @@ func TestClientPanics(t *testing.T) {
 		"alone":    func() error { _, err := d.run(t.Context(), probeScript, nil); return err },
 		"together": together,
 		"acknowledged": func() error {
-			_, _, err := acked.do(&call{ctx: t.Context(), script: probeScript, ack: true})
+			_, err := acked.do(&call{ctx: t.Context(), script: probeScript, ack: true})
 			return err
 		},
 		"info": func() error { _, err := d.info(t.Context()); return err },
@@ -194,10 +179,10 @@ type seen struct {
 	n *atomic.Int32
 }
 
-func (s seen) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
-	return func(ctx context.Context, cmd redis.Cmder) error {
-		s.n.Add(1)
-		return next(ctx, cmd)
+func (s seen) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
+	return func(ctx context.Context, cmds []redis.Cmder) error {
+		s.n.Add(int32(len(cmds)))
+		return next(ctx, cmds)
 	}
 }
 

@@ -1,10 +1,12 @@
 package redislock
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"regexp"
 	"strings"
@@ -97,6 +99,45 @@ func withoutEffect(err error) bool {
 	return errors.Is(err, driver.ErrNotApplied) || errors.Is(err, driver.ErrInvalid)
 }
 
+// notApplied marks the error of a step that came before the request was sent.
+func notApplied(err error) error {
+	if withoutEffect(err) || errors.Is(err, driver.ErrClosed) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", driver.ErrNotApplied, err)
+}
+
+var errNoReply = errors.New("no response")
+
+// noReply is the error of a wait for the server that ended with its context.
+func noReply(ctx context.Context) error {
+	err := fmt.Errorf("%w: %w", errNoReply, ctx.Err())
+	if errors.Is(err, context.DeadlineExceeded) {
+		return &driver.UnreachableError{Err: err}
+	}
+	return err
+}
+
+// isMigrating reports whether a cluster refused a call because its slot is migrating.
+func isMigrating(err error) bool {
+	says, _ := serverSays(err)
+	return strings.HasPrefix(says, "TRYAGAIN")
+}
+
+// isForbidden reports whether a command is denied by an ACL or was renamed.
+func isForbidden(err error) bool {
+	says, _ := serverSays(err)
+	return strings.HasPrefix(says, "NOPERM") || strings.HasPrefix(says, "unknown command")
+}
+
+// isNetworkError reports whether a connection could not be made or broke.
+func isNetworkError(err error) bool {
+	_, ok := errors.AsType[*net.OpError](err)
+	return ok || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+}
+
+const foreignDetail = "the key holds a newer dlm format or other data; upgrade dlm or use another prefix"
+
 // refusals are what servers say before they do anything, by its beginning, and
 // what stands behind it. An empty problem means that the call may succeed when
 // it is repeated.
@@ -124,6 +165,7 @@ var refusals = []struct {
 	{"invalid password", false, ProblemAuth},
 	{"Client sent AUTH", false, ProblemAuth},
 	{"NOPERM", false, ProblemPermission},
+	{"ACL failure in script", false, ProblemPermission},
 	{"DB index is out of range", false, ProblemDatabase},
 	{"invalid DB index", false, ProblemDatabase},
 	{"SELECT is not allowed", false, ProblemDatabase},
@@ -148,6 +190,8 @@ func classify(err error) error {
 		return problem(ProblemTLS, err, "")
 	case strings.Contains(err.Error(), "redis: can't parse"), strings.Contains(err.Error(), "redis: invalid reply"):
 		return problem(ProblemNotRedis, err, "")
+	case strings.Contains(err.Error(), "all sentinels"):
+		return notApplied(&driver.UnreachableError{Err: fmt.Errorf("redislock: %w", err)})
 	case notConnected(err):
 		return fmt.Errorf("%w: redislock: %w", driver.ErrNotApplied, err)
 	}
@@ -181,12 +225,15 @@ func classifyReply(err error, says string) error {
 			return fmt.Errorf("%w: redislock: %w", driver.ErrInvalid, err)
 		case r.mends:
 			return passing(r.is, err, "")
+		case r.is == ProblemForeign:
+			return problem(r.is, err, foreignDetail)
 		}
 		return problem(r.is, err, "")
 	}
 	switch {
-	case strings.Contains(says, "Bad data format"), inside && strings.Contains(says, "attempt to"):
-		return problem(ProblemForeign, err, "")
+	case strings.Contains(says, "Bad data format"), strings.Contains(says, "Missing bytes in input"),
+		inside && strings.Contains(says, "attempt to"):
+		return problem(ProblemForeign, err, foreignDetail)
 	case strings.Contains(says, "Write commands not allowed after non deterministic"),
 		strings.Contains(says, "Write commands are not allowed after non deterministic"):
 		return problem(ProblemTooOld, err, "")

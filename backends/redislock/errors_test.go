@@ -77,6 +77,7 @@ func TestClassifyReply(t *testing.T) {
 		{"ERR The user executing the script can't access at least one of the keys mentioned in the command arguments" + in70, driver.ErrInvalid, redislock.ProblemPermission},
 		{in62 + "@user_script: 12: The user executing the script can't run this command or subcommand", driver.ErrInvalid, redislock.ProblemPermission},
 		{"NOPERM ACL failure in script: User u has no permissions to run the 'pexpire' command" + in70, driver.ErrInvalid, redislock.ProblemPermission},
+		{"ERR ACL failure in script: User u has no permissions to run the 'pexpire' command" + in70, driver.ErrInvalid, redislock.ProblemPermission},
 		{"ERR DB index is out of range", driver.ErrInvalid, redislock.ProblemDatabase},
 		{"ERR invalid DB index", driver.ErrInvalid, redislock.ProblemDatabase},
 		{"ERR SELECT is not allowed in cluster mode", driver.ErrInvalid, redislock.ProblemDatabase},

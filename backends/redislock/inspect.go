@@ -3,6 +3,7 @@ package redislock
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -125,7 +126,7 @@ func (b *Backend) inspectAll(ctx context.Context, keys []string) ([]driver.KeyIn
 // keys lists the keys of locks that have a record, in order.
 func (b *Backend) keys(ctx context.Context, prefix, after string) ([]string, error) {
 	var clients []redis.Cmdable
-	if cluster, ok := b.client.(*redis.ClusterClient); ok {
+	if cluster, ok := asCluster(b.client); ok {
 		var mu sync.Mutex
 		err := await(ctx, func() error {
 			return cluster.ForEachMaster(ctx, func(_ context.Context, node *redis.Client) error {
@@ -181,10 +182,12 @@ func await(ctx context.Context, f func() error) error {
 	go func() { done <- guarded(f) }()
 	select {
 	case err := <-done:
-		return err
+		if err == nil || !errors.Is(err, ctx.Err()) {
+			return err
+		}
 	case <-ctx.Done():
-		return fmt.Errorf("redislock: %w: %w", errNoReply, ctx.Err())
 	}
+	return noReply(ctx)
 }
 
 // guarded turns a panic of the client, or of what the user has hooked into it,
@@ -192,7 +195,7 @@ func await(ctx context.Context, f func() error) error {
 func guarded(f func() error) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			err = fmt.Errorf("redislock: the client panicked: %v", p)
+			err = fmt.Errorf("the client panicked: %v", p)
 		}
 	}()
 	return f()
@@ -203,10 +206,7 @@ func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) ([]
 	if err := b.enter(ctx); err != nil {
 		return nil, err
 	}
-	reply, _, err := b.calls.do(&call{
-		ctx: ctx, script: forceScript, keys: lockKeys(recordKey(b.opts.Prefix, key)), args: []any{token, b.kept(0)},
-		once: true, // it would remove the next holder, too
-	})
+	reply, err := b.calls.run(ctx, forceScript, lockKeys(recordKey(b.opts.Prefix, key)), token, b.kept(0))
 	if err != nil {
 		return nil, err
 	}

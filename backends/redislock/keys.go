@@ -1,19 +1,23 @@
 package redislock
 
-import "strings"
+import (
+	"strings"
+)
 
-// Every lock has up to three keys in Redis:
+// Every lock has up to four keys in Redis:
 //
 //	dlm:{key}     its record
 //	dlm:{key}:q   its queue, while somebody waits
 //	dlm:{key}:h   its holders, while they are not one that excludes all others
+//	dlm:{key}:c   IDs of cancelled requests, for a while after one went unanswered
 //
-// What stands between the braces decides on the slot of a cluster, so the three
+// What stands between the braces decides on the slot of a cluster, so they
 // always share one.
 
 const (
-	queueSuffix   = ":q"
-	holdersSuffix = ":h"
+	queueSuffix     = ":q"
+	holdersSuffix   = ":h"
+	cancelledSuffix = ":c"
 )
 
 var (

@@ -13,6 +13,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/redisclient"
 )
 
 // QuorumOptions configures a quorum. Nil means the defaults, and so does the
@@ -110,10 +111,11 @@ var (
 
 // node is one of the servers.
 type node struct {
-	index  int
-	client redis.UniversalClient
-	calls  *dispatcher
-	setup  nodeSetup
+	index    int
+	client   redis.UniversalClient
+	calls    *dispatcher
+	renewals *dispatcher // a separate queue, as in Backend
+	setup    nodeSetup
 }
 
 // straggle watches over a lock about which nodes may still learn something.
@@ -237,8 +239,8 @@ const minNodes = 3
 // same server is found out by the first calls, which then fail with
 // [ProblemSameServer].
 //
-// A cluster, a Ring and clients of Sentinel are no nodes of a quorum: only the
-// first kind is told apart and refused.
+// A cluster, a Ring and clients of Sentinel cannot be nodes of a quorum. The first
+// two are refused.
 func NewQuorum(clients []redis.UniversalClient, opts *QuorumOptions) (*Quorum, error) {
 	o, err := opts.withDefaults()
 	if err != nil {
@@ -255,15 +257,17 @@ func NewQuorum(clients []redis.UniversalClient, opts *QuorumOptions) (*Quorum, e
 		if err := checkClient(client); err != nil {
 			return nil, fmt.Errorf("client %d: %w", i, err)
 		}
-		if _, ok := client.(*redis.ClusterClient); ok {
+		if _, ok := asCluster(client); ok {
 			return nil, fmt.Errorf("redislock: client %d is a cluster, must be one primary: %w", i, errors.ErrUnsupported)
 		}
 		for j, other := range clients[:i] {
-			if other == client {
+			if inner := redisclient.Underlying(client); inner != nil && inner == redisclient.Underlying(other) {
 				return nil, invalidf("clients %d and %d are the same", j, i)
 			}
 		}
-		q.nodes = append(q.nodes, &node{index: i, client: client, calls: newDispatcher(client, 0, 0)})
+		q.nodes = append(q.nodes, &node{
+			index: i, client: client, calls: newDispatcher(client, 0, 0), renewals: newDispatcher(client, 0, 0),
+		})
 	}
 	return q, nil
 }

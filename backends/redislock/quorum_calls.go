@@ -104,7 +104,14 @@ func (q *Quorum) extendOn(ctx context.Context, n *node, leases []driver.Lease, r
 		}
 		args = append(args, leases[i].Owner, leases[i].Token, micros(leases[i].TTL), certain)
 	}
-	reply, err := n.run(ctx, call{script: quorumExtendScript, keys: keys, args: args})
+	c := call{script: quorumExtendScript, keys: keys, args: args}
+	if refill != "" {
+		c.script = quorumRefillScript
+		for i := range leases {
+			c.owners = append(c.owners, leases[i].Owner)
+		}
+	}
+	reply, err := n.run(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -203,12 +210,12 @@ func (q *Quorum) Release(ctx context.Context, lease driver.Lease) error {
 	left := q.leave(lease.Owner)
 	timeout := q.opts.NodeTimeout
 	r := q.ask(ctx, timeout, q.nodes, func(ctx context.Context, n *node) (any, error) {
-		if err := n.calls.await(ctx, lease.Owner); err != nil {
+		if err := n.calls.awaitTracked(ctx, lease.Owner); err != nil {
 			return nil, err
 		}
 		reply, err := q.releaseOn(ctx, n, lease)
 		if err == nil && reply != any(int64(1)) && q.wasUndone(left, n) {
-			return nil, fmt.Errorf("redislock: %w: it was undone at the same time", errNoReply)
+			return nil, fmt.Errorf("redislock: %w: the grant was removed concurrently", errNoReply)
 		}
 		return reply, err
 	})
@@ -234,18 +241,10 @@ func ended(ctx context.Context, err error) error {
 
 // releaseOn gives up a lease on one node.
 func (q *Quorum) releaseOn(ctx context.Context, n *node, lease driver.Lease, more ...any) (any, error) {
-	if err := n.setup.state(); err != nil {
-		return nil, err
-	}
-	c := &call{
-		ctx: ctx, script: quorumReleaseScript, keys: q.keys(lease.Key),
+	return n.run(ctx, call{
+		script: quorumReleaseScript, keys: q.keys(lease.Key), owners: []string{lease.Owner},
 		args: append([]any{lease.Owner, lease.Token, q.kept(0)}, more...),
-	}
-	reply, _, err := n.calls.do(c)
-	if answer, ok := reply.(int64); ok && answer != 1 && c.repeated {
-		return nil, released(c, &lease, answer)
-	}
-	return reply, err
+	})
 }
 
 // Inspect implements [driver.Inspector]. It shows what a majority says.
@@ -271,7 +270,7 @@ func (q *Quorum) Inspect(ctx context.Context, key string) (driver.KeyInfo, error
 		views = append(views, view)
 	}
 	if len(views) < q.majority {
-		return driver.KeyInfo{}, cmp.Or(ctx.Err(), q.tooFew(len(views), errs))
+		return driver.KeyInfo{}, ended(ctx, q.tooFew(len(views), errs))
 	}
 	return q.combine(key, views), nil
 }
@@ -377,7 +376,7 @@ func (q *Quorum) List(ctx context.Context, prefix, after string, limit int) ([]d
 		}
 	}
 	if answered < q.majority {
-		return nil, cmp.Or(ctx.Err(), q.tooFew(answered, errs))
+		return nil, ended(ctx, q.tooFew(answered, errs))
 	}
 	var list []driver.KeyInfo
 	for _, key := range slices.Sorted(maps.Keys(found)) {

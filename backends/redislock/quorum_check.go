@@ -50,6 +50,10 @@ func (q *Quorum) Check(ctx context.Context) ([]driver.Finding, error) {
 		clocks = append(clocks, c.clocks...)
 		if id := c.info["run_id"]; id != "" {
 			ids[id] = append(ids[id], c.server)
+		} else if c.info != nil {
+			c.add(checkQuorum, driver.SeverityWarning,
+				"INFO is not allowed: a server listed twice is not detected, and a restart from a snapshot may go unnoticed",
+				"ACL SETUSER "+c.user()+" +info +lastsave")
 		}
 		critical := slices.ContainsFunc(c.findings, func(f driver.Finding) bool { return f.Severity == driver.SeverityCritical })
 		if critical || marks[i].silent > 0 {

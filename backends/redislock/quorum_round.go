@@ -167,6 +167,9 @@ func (n *node) run(ctx context.Context, c call) (any, error) {
 		return nil, err
 	}
 	c.ctx = ctx
-	reply, _, err := n.calls.do(&c)
-	return reply, err
+	if c.script == quorumExtendScript {
+		reply, err := n.renewals.do(&c)
+		return reply, explainRenewal(n.client, err)
+	}
+	return n.calls.do(&c)
 }

@@ -35,7 +35,7 @@ func (s *nodeSetup) state() error {
 		return nil
 	}
 	if s.err == nil {
-		return fmt.Errorf("%w: redislock: not looked at yet", driver.ErrNotApplied)
+		return fmt.Errorf("%w: redislock: still connecting", driver.ErrNotApplied)
 	}
 	return s.err
 }
@@ -70,7 +70,7 @@ func (q *Quorum) ready(ctx context.Context) error {
 	// as if they had lost their data. So all wait for the first look, and it goes
 	// on when the one who started it gives up.
 	late := func() error {
-		return fmt.Errorf("%w: redislock: looking at the nodes: %w", driver.ErrNotApplied, ctx.Err())
+		return fmt.Errorf("%w: redislock: connecting to the nodes: %w", driver.ErrNotApplied, noReply(ctx))
 	}
 	select {
 	case q.opening <- struct{}{}:
@@ -113,6 +113,8 @@ func (q *Quorum) open(ctx context.Context) error {
 		return q.sameServer()
 	}
 	r := q.ask(ctx, setupTimeout, due, func(ctx context.Context, n *node) (any, error) {
+		ctx, cancel := q.untilClosed(ctx)
+		defer cancel()
 		info, err := q.look(ctx, n)
 		n.setup.end(err)
 		return info, err
@@ -150,6 +152,20 @@ func (q *Quorum) open(ctx context.Context) error {
 	return nil
 }
 
+// untilClosed returns a context that Close cancels, so that Close does not wait for
+// the setup of a node that hangs.
+func (q *Quorum) untilClosed(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	go func() {
+		select {
+		case <-q.closed:
+			cancel()
+		case <-ctx.Done():
+		}
+	}()
+	return ctx, cancel
+}
+
 // setupTimeout bounds the first look at a node.
 const setupTimeout = 5 * time.Second
 
@@ -183,6 +199,14 @@ func (q *Quorum) look(ctx context.Context, n *node) (nodeInfo, error) {
 	id := info["run_id"]
 	if err := q.meet(n, id); err != nil {
 		return nodeInfo{}, err
+	}
+	if id == "" {
+		// Without INFO, the script identifies the server instance.
+		reply, err := n.calls.run(ctx, quorumBeginScript, []string{q.markKey()}, "")
+		if err != nil {
+			return nodeInfo{}, err
+		}
+		id = fmt.Sprint(reply)
 	}
 	mark, err := q.mark(ctx, n)
 	return nodeInfo{runID: id, marked: mark != "", begun: strings.HasPrefix(mark, "0 ")}, err
@@ -232,7 +256,7 @@ func (q *Quorum) begin(ctx context.Context, views map[*node]nodeInfo) error {
 	for range beginTries {
 		marked := 0
 		for _, info := range views {
-			if info.marked && !info.begun || info.runID == "" {
+			if info.marked && !info.begun {
 				return nil
 			}
 			if info.marked {

@@ -81,7 +81,7 @@ func (t *throttle) leave(late bool, timeout time.Duration) {
 	}
 	if late && now.Sub(t.last) > 2*timeout {
 		for _, turn := range t.queue {
-			turn <- fmt.Errorf("%w: redislock: a majority of the nodes does not answer in time", driver.ErrNotApplied)
+			turn <- notApplied(errNoMajority)
 		}
 		t.queue = nil
 	}

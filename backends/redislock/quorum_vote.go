@@ -125,7 +125,7 @@ func (q *Quorum) acquire(
 			req.Owner, micros(req.TTL), channel(q.opts.Prefix, req.Manager), q.kept(max(req.TTL, 2*life)), micros(life),
 			wanted, attempt, q.quarantine(),
 		},
-		owner: req.Owner, tracked: true, over: over,
+		owners: []string{req.Owner}, tracked: true, over: over,
 	})
 }
 
@@ -274,7 +274,7 @@ func (q *Quorum) setToken(ctx context.Context, n *node, req *driver.Request, tok
 	return n.run(ctx, call{
 		script: quorumTokenScript, keys: q.keys(req.Key), args: []any{req.Owner, token, attempt},
 		// The release names the token, and must not overtake this.
-		owner: req.Owner, tracked: true,
+		owners: []string{req.Owner}, tracked: true,
 	})
 }
 
@@ -337,7 +337,7 @@ func (e *tooFewError) Error() string {
 func (e *tooFewError) Unwrap() []error {
 	late := func(err error) bool { return errors.Is(err, context.DeadlineExceeded) }
 	if e.answered+len(e.errs) < e.nodes || slices.ContainsFunc(e.errs, late) {
-		return []error{context.DeadlineExceeded} // that of the step
+		return []error{&driver.UnreachableError{Err: context.DeadlineExceeded}} // that of the step
 	}
 	if len(e.errs) == e.nodes {
 		for _, kind := range []error{driver.ErrInvalid, driver.ErrNotApplied, driver.ErrClosed} {
@@ -346,8 +346,13 @@ func (e *tooFewError) Unwrap() []error {
 			}
 		}
 	}
+	if slices.ContainsFunc(e.errs, isNetworkError) {
+		return []error{errNoMajority}
+	}
 	return nil
 }
+
+var errNoMajority error = &driver.UnreachableError{Err: errors.New("redislock: a majority of the nodes does not respond")}
 
 func (q *Quorum) tooFew(answered int, errs []error) error {
 	return &tooFewError{answered: answered, nodes: len(q.nodes), errs: errs}
@@ -360,8 +365,8 @@ func (q *Quorum) afterLoss(ctx context.Context, r *round, v *vote, req *driver.R
 		// It was a repetition, and as far as is known a majority still has the grant:
 		// the lock lasts for as long as it did before.
 		q.afterWin(r, &vote{token: token, refused: v.refused}, req, attempt)
-		if err := ctx.Err(); err != nil {
-			return fmt.Errorf("redislock: %w: %w", errNoReply, err)
+		if ctx.Err() != nil {
+			return fmt.Errorf("redislock: %w", noReply(ctx))
 		}
 		return q.tooFew(len(v.granted)+len(v.refused), v.errs)
 	}
@@ -477,7 +482,7 @@ func (q *Quorum) settle(
 func (q *Quorum) settleOn(
 	ctx context.Context, n *node, req *driver.Request, attempt, place int64, over func() bool,
 ) (any, error) {
-	if err := n.calls.await(ctx, req.Owner); err != nil {
+	if err := n.calls.awaitTracked(ctx, req.Owner); err != nil {
 		return nil, err
 	}
 	return n.run(ctx, call{
@@ -486,7 +491,7 @@ func (q *Quorum) settleOn(
 		args: []any{
 			req.Owner, attempt, place, micros(q.ticketLife()), channel(q.opts.Prefix, req.Manager), q.kept(2 * q.ticketLife()),
 		},
-		owner: req.Owner, tracked: true, over: over,
+		owners: []string{req.Owner}, tracked: true, over: over,
 	})
 }
 

@@ -4,11 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"reflect"
 	"slices"
 	"strconv"
-	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -24,7 +21,9 @@ type Backend struct {
 	client redis.UniversalClient
 	opts   Options
 	calls  *dispatcher
-	setup  setup
+	// renewals has its own queue, so that renewals never wait behind acquisitions.
+	renewals *dispatcher
+	setup    setup
 	// usual are the terms of the last request: most have the same.
 	usual atomic.Pointer[terms]
 	// freed is what all calls of the script release share.
@@ -44,13 +43,12 @@ var (
 	_ driver.Checker       = (*Backend)(nil)
 )
 
-// New returns a backend over a client, which remains the caller's to close. It
-// asks the server nothing yet. A *redis.Ring is refused with an error that
-// matches [errors.ErrUnsupported]: it moves a key to another server when its
-// own does not answer, and the lock would be granted again there.
+// New returns a backend that uses client. It sends nothing yet and does not modify or
+// close the client.
 //
-// A *redis.Client gets a hook, by which calls with a shorter time-out than the
-// client's pass those hooks that it has already. Add yours before.
+// A *redis.Ring, also inside a wrapper, is refused with an error that matches
+// [errors.ErrUnsupported]: it moves keys when a shard fails, so a lock would be
+// granted twice.
 func New(client redis.UniversalClient, opts *Options) (*Backend, error) {
 	if err := checkClient(client); err != nil {
 		return nil, err
@@ -60,24 +58,15 @@ func New(client redis.UniversalClient, opts *Options) (*Backend, error) {
 		return nil, err
 	}
 	b := &Backend{
-		client: client,
-		opts:   o,
-		calls:  newDispatcher(client, o.Replicas, o.ReplicaTimeout),
-		setup:  setup{turn: make(chan struct{}, 1)},
-		closed: make(chan struct{}),
+		client:   client,
+		opts:     o,
+		calls:    newDispatcher(client, o.Replicas, o.ReplicaTimeout),
+		renewals: newDispatcher(client, o.Replicas, o.ReplicaTimeout),
+		setup:    setup{turn: make(chan struct{}, 1)},
+		closed:   make(chan struct{}),
 	}
 	b.freed = []any{b.kept(0)}
 	return b, nil
-}
-
-func checkClient(client redis.UniversalClient) error {
-	if client == nil || reflect.ValueOf(client).Kind() == reflect.Pointer && reflect.ValueOf(client).IsNil() {
-		return invalidf("client is nil")
-	}
-	if _, ok := client.(*redis.Ring); ok {
-		return fmt.Errorf("redislock: locks over a *redis.Ring: %w", errors.ErrUnsupported)
-	}
-	return nil
 }
 
 // NewLockManager returns a manager over a client, which remains the caller's to
@@ -139,19 +128,20 @@ func (b *Backend) acquire(ctx context.Context, req driver.Request, script *scrip
 	if err := b.enter(ctx); err != nil {
 		return driver.Lease{}, err
 	}
-	reply, acked, err := b.calls.do(&call{
+	c := &call{
 		ctx: ctx, script: script, keys: lockKeys(recordKey(b.opts.Prefix, req.Key)),
-		args: []any{req.Owner}, shared: terms, ack: true, owner: req.Owner,
-	})
-	if is(err, ProblemForeign) {
+		args: []any{req.Owner}, shared: terms, ack: true, owners: []string{req.Owner},
+	}
+	reply, err := b.calls.do(c)
+	if abortsScript(err) {
 		return driver.Lease{}, b.undo(ctx, &req, err)
 	}
 	if err != nil {
 		return driver.Lease{}, err
 	}
 	lease, err := acquired(&req, reply)
-	if err == nil && acked < b.opts.Replicas {
-		return driver.Lease{}, b.takeBack(ctx, lease, acked)
+	if err == nil && c.unacked != nil {
+		return driver.Lease{}, b.takeBack(ctx, lease, *c.unacked)
 	}
 	return lease, err
 }
@@ -185,32 +175,34 @@ func (b *Backend) terms(req *driver.Request) []any {
 	return args
 }
 
-// takeBack removes a grant that too few replicas have acknowledged.
-func (b *Backend) takeBack(ctx context.Context, lease driver.Lease, acked int) error {
+// takeBack removes a grant that the replicas did not acknowledge.
+func (b *Backend) takeBack(ctx context.Context, lease driver.Lease, cause ServerError) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), takeBackPatience)
 	defer cancel()
-	lost := &ServerError{
-		Problem: ProblemAcknowledgement,
-		Detail:  fmt.Sprintf("%d of %d replicas within %v", acked, b.opts.Replicas, b.opts.ReplicaTimeout),
-	}
 	if err := b.release(ctx, lease); err != nil && !errors.Is(err, driver.ErrLost) {
-		// That the removal had no effect must not be taken for that of the request.
-		lost.Err = fmt.Errorf("it may be there all the same: %v", err)
-		return lost
+		// Not wrapped: the release may have had no effect, but the acquisition had one.
+		cause.Err = fmt.Errorf("the grant could not be removed: %v", err)
+		return &cause
 	}
-	return fmt.Errorf("%w: %w", driver.ErrNotApplied, lost)
+	if cause.Problem == ProblemPermission {
+		return fmt.Errorf("%w: %w", driver.ErrInvalid, &cause)
+	}
+	return notApplied(&cause)
 }
 
-// undo removes what a script has written before it came upon something that is not
-// ours: the server keeps it.
-func (b *Backend) undo(ctx context.Context, req *driver.Request, foreign error) error {
+// abortsScript reports whether err can stop a script after its first write, which
+// Redis does not roll back.
+func abortsScript(err error) bool { return is(err, ProblemForeign) || is(err, ProblemPermission) }
+
+// undo removes what an aborted script has written.
+func (b *Backend) undo(ctx context.Context, req *driver.Request, cause error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), takeBackPatience)
 	defer cancel()
-	if err := b.release(ctx, driver.Lease{Key: req.Key, Owner: req.Owner}); err != nil && !is(err, ProblemForeign) {
-		// Neither error is wrapped: that either call had no effect is not known of both.
-		return fmt.Errorf("redislock: something may be left of the request (%v): %v", err, foreign)
+	if err := b.release(ctx, driver.Lease{Key: req.Key, Owner: req.Owner}); err != nil && !abortsScript(err) {
+		// Neither error is wrapped, because the outcome is unknown.
+		return fmt.Errorf("redislock: the failed request could not be withdrawn (%v): %v", err, cause)
 	}
-	return foreign
+	return cause
 }
 
 // takeBackPatience bounds the removal of a grant that does not count.
@@ -259,7 +251,7 @@ func parseKind(s string) (driver.Mode, int, error) {
 			return driver.Exclusive, limit, nil
 		}
 	}
-	return 0, 0, fmt.Errorf("redislock: %q is no kind of lock", s)
+	return 0, 0, fmt.Errorf("redislock: unknown lock kind %q; upgrade dlm", s)
 }
 
 // acquired reads the reply of the script acquire.
@@ -307,141 +299,10 @@ func (b *Backend) Downgrade(ctx context.Context, lease driver.Lease) error {
 	case !ok:
 		return fmt.Errorf("redislock: strange reply: %v", reply)
 	case answer == 3:
-		return invalidf("key %q is held with several permits, which have no shared mode", lease.Key)
+		return invalidf("key %q is a semaphore and cannot be downgraded", lease.Key)
 	default:
 		return gone(&lease, answer)
 	}
-}
-
-// Extend implements [driver.Backend].
-func (b *Backend) Extend(ctx context.Context, batch []driver.Renewal) {
-	if err := b.enter(ctx); err != nil {
-		fail(batch, err)
-		return
-	}
-	if b.calls.spread.Load() {
-		b.extendSpread(ctx, batch)
-		return
-	}
-	err := b.extend(ctx, batch)
-	if says, ok := serverSays(err); ok && len(batch) > 1 && strings.HasPrefix(says, "CROSSSLOT") {
-		// It is a cluster, though the client does not know.
-		b.calls.spread.Store(true)
-		b.extendSpread(ctx, batch)
-		return
-	}
-	if err != nil {
-		fail(batch, err)
-	}
-}
-
-func fail(batch []driver.Renewal, err error) {
-	for i := range batch {
-		batch[i].Err = err
-	}
-}
-
-// extend renews grants of one slot.
-func (b *Backend) extend(ctx context.Context, batch []driver.Renewal) error {
-	err := b.extendAll(ctx, batch, true)
-	if says, ok := serverSays(err); !ok || !strings.HasPrefix(says, "TRYAGAIN") {
-		return err
-	}
-	// The slot is on its way to another node. Until it is there, which can take
-	// longer than a lock lasts, only calls with a single key are served.
-	var wg sync.WaitGroup
-	for i := range batch {
-		wg.Go(func() {
-			if err := b.extendAll(ctx, batch[i:i+1], false); err != nil {
-				batch[i].Err = err
-			}
-		})
-	}
-	wg.Wait()
-	return nil
-}
-
-// extendAll renews grants in one call. It names the keys of their holders only
-// if holders is set: a lock without limit or mode has none.
-func (b *Backend) extendAll(ctx context.Context, batch []driver.Renewal, holders bool) error {
-	keys := make([]string, 0, 2*len(batch))
-	args := make([]any, 0, 1+4*len(batch))
-	args = append(args, b.kept(0))
-	for i := range batch {
-		l := &batch[i].Lease
-		record := recordKey(b.opts.Prefix, l.Key)
-		keys = append(keys, record)
-		if holders {
-			keys = append(keys, record+holdersSuffix)
-		}
-		args = append(args, l.Owner, l.Token, micros(l.TTL), b.kept(l.TTL))
-	}
-	reply, acked, err := b.calls.do(&call{ctx: ctx, script: extendScript, keys: keys, args: args, ack: true})
-	if err != nil {
-		return err
-	}
-	answers, _ := reply.([]any)
-	if len(answers) != len(batch) {
-		return fmt.Errorf("redislock: strange reply: %v", reply)
-	}
-	for i := range batch {
-		batch[i].Err = renewed(&batch[i].Lease, answers[i])
-		batch[i].Lease.Age = 0
-		if batch[i].Err == nil && acked < b.opts.Replicas {
-			batch[i].Err = &ServerError{
-				Problem: ProblemAcknowledgement,
-				Detail:  fmt.Sprintf("%d of %d replicas within %v", acked, b.opts.Replicas, b.opts.ReplicaTimeout),
-			}
-		}
-	}
-	return nil
-}
-
-// extendSpread renews grants in one call for each slot.
-func (b *Backend) extendSpread(ctx context.Context, batch []driver.Renewal) {
-	slots := make(map[int][]int)
-	for i := range batch {
-		s := slot(escapeKey(batch[i].Lease.Key))
-		slots[s] = append(slots[s], i)
-	}
-	ended := make(chan struct{}, len(slots))
-	for _, places := range slots {
-		go func() {
-			defer func() { ended <- struct{}{} }()
-			part := make([]driver.Renewal, len(places))
-			for i, place := range places {
-				part[i] = batch[place]
-			}
-			if err := b.extend(ctx, part); err != nil {
-				fail(part, err)
-			}
-			for i, place := range places {
-				batch[place] = part[i]
-			}
-		}()
-	}
-	for range slots {
-		<-ended
-	}
-}
-
-// nestedError is what the server refused, within a reply.
-type nestedError string
-
-func (e nestedError) Error() string { return string(e) }
-
-// RedisError makes it a [redis.Error].
-func (nestedError) RedisError() {}
-
-// renewed turns the answer for one renewal into an error.
-func renewed(l *driver.Lease, answer any) error {
-	switch a := answer.(type) {
-	case int64:
-		return gone(l, a)
-	case string:
-		return classify(nestedError(a))
-	}
-	return fmt.Errorf("redislock: strange reply: %v", answer)
 }
 
 // gone turns the answer for one grant into an error.
@@ -464,14 +325,11 @@ func (b *Backend) Release(ctx context.Context, lease driver.Lease) error {
 }
 
 func (b *Backend) release(ctx context.Context, lease driver.Lease) error {
-	if err := b.calls.await(ctx, lease.Owner); err != nil {
-		return err
-	}
 	c := &call{
 		ctx: ctx, script: releaseScript, keys: lockKeys(recordKey(b.opts.Prefix, lease.Key)),
-		args: []any{lease.Owner, lease.Token}, shared: b.freed,
+		args: []any{lease.Owner, lease.Token}, shared: b.freed, owners: []string{lease.Owner},
 	}
-	reply, _, err := b.calls.do(c)
+	reply, err := b.calls.do(c)
 	if err != nil {
 		return err
 	}
@@ -479,16 +337,7 @@ func (b *Backend) release(ctx context.Context, lease driver.Lease) error {
 	if !ok {
 		return fmt.Errorf("redislock: strange reply: %v", reply)
 	}
-	return released(c, &lease, answer)
-}
-
-// released turns the answer to a release into an error.
-func released(c *call, l *driver.Lease, answer int64) error {
-	if answer != 1 && c.repeated {
-		// It may have been there the first time.
-		return fmt.Errorf("redislock: %w to a release, and then the grant was not there", errNoReply)
-	}
-	return gone(l, answer)
+	return gone(&lease, answer)
 }
 
 // Close implements [driver.Backend]. The client stays open.

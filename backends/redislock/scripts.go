@@ -4,11 +4,16 @@ import (
 	"crypto/sha1"
 	_ "embed"
 	"encoding/hex"
+	"strings"
 )
 
 // The scripts. Each begins with the case that happens almost always, goes on with
 // one that is frequent under contention, and then with what all share (queue.lua).
 var (
+	//go:embed lua/cancel.lua
+	cancelLua string
+	//go:embed lua/cancellable.lua
+	cancellableLua string
 	//go:embed lua/record.lua
 	recordLua string
 	//go:embed lua/acquire.lua
@@ -74,37 +79,41 @@ var (
 	//go:embed lua/quorum_begin.lua
 	quorumBeginLua string
 
-	acquireScript = newLockScript(acquireLua+acquireWaitLua+acquirePermitLua+acquireFullLua+tellLua+queueLua+acquireSlowLua, acquireTogetherLua)
+	acquireScript = newLockScript(cancellableLua+acquireLua+acquireWaitLua+acquirePermitLua+acquireFullLua+tellLua+queueLua+acquireSlowLua, acquireTogetherLua)
 	releaseScript = newLockScript(releaseLua+tellLua+releaseNextLua+releasePermitLua+queueLua+releaseSlowLua, "")
 	forceScript   = newScript(recordLua + forceLua + tellLua + queueLua + forceSlowLua)
 	extendScript  = newScript(eachLua + extendLua)
 
-	acquireAllScript = newScript(recordLua + acquireAllLua)
-	resizeScript     = newScript(recordLua + acquireLua + acquireFullLua + tellLua + queueLua + resizeLua + acquireSlowLua)
+	acquireAllScript = newScript(recordLua + cancellableLua + acquireAllLua)
+	resizeScript     = newScript(recordLua + cancellableLua + acquireLua + acquireFullLua + tellLua + queueLua + resizeLua + acquireSlowLua)
 	downgradeScript  = newScript(recordLua + downgradeLua + tellLua + queueLua + downgradeSlowLua)
 
 	inspectScript = newScript(inspectLua)
+	cancelScript  = newScript(cancelLua)
 	probeScript   = newScript(probeLua)
 
-	quorumAcquireScript = newScript(quorumHeadLua + quorumAcquireLua)
-	quorumSettleScript  = newScript(quorumHeadLua + quorumSettleLua)
+	quorumAcquireScript = newScript(cancellableLua + quorumHeadLua + quorumAcquireLua)
+	quorumSettleScript  = newScript(cancellableLua + quorumHeadLua + quorumSettleLua)
 	quorumTokenScript   = newScript(quorumHeadLua + quorumTokenLua)
 	quorumReleaseScript = newScript(quorumHeadLua + quorumReleaseLua)
 	quorumInspectScript = newScript(quorumHeadLua + quorumInspectLua)
 	quorumExtendScript  = newScript(quorumExtendLua)
+	quorumRefillScript  = newScript(cancellableLua + quorumExtendLua)
 	quorumBeginScript   = newScript(quorumBeginLua)
 )
 
 // script is a Lua program that the server keeps under its SHA-1.
 type script struct {
 	source, sha string
+	// cancellable says that the script takes a request ID; see cancel.go.
+	cancellable bool
 	// together makes several calls of the script at once. It may be nil.
 	together *script
 }
 
 func newScript(source string) *script {
 	sum := sha1.Sum([]byte(source))
-	return &script{source: source, sha: hex.EncodeToString(sum[:])}
+	return &script{source: source, sha: hex.EncodeToString(sum[:]), cancellable: strings.Contains(source, cancellableLua)}
 }
 
 // newLockScript makes a script about one lock, which can be called for several, too;

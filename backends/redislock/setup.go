@@ -2,6 +2,7 @@ package redislock
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -31,14 +32,14 @@ func (s *setup) ready(ctx context.Context, d *dispatcher, prefix string) error {
 	select {
 	case s.turn <- struct{}{}:
 	case <-ctx.Done():
-		return fmt.Errorf("%w: redislock: looking at the server: %w", driver.ErrNotApplied, ctx.Err())
+		return notApplied(d.noReply(ctx))
 	}
 	defer func() { <-s.turn }()
 	if s.done.Load() {
 		return nil
 	}
 	if err := s.look(ctx, d, prefix); err != nil {
-		return err
+		return notApplied(err)
 	}
 	s.done.Store(true)
 	return nil
@@ -70,7 +71,7 @@ const probeTag = "%"
 // probe tries the commands of the scripts, and returns what the server refused.
 func probe(ctx context.Context, d *dispatcher, prefix, tag string, quorum bool) ([]string, error) {
 	record := prefix + "{" + tag + "}"
-	keys := lockKeys(record)
+	keys := append(lockKeys(record), record+cancelledSuffix)
 	if quorum {
 		keys = append(keys, record+":n")
 	}
@@ -81,9 +82,10 @@ func probe(ctx context.Context, d *dispatcher, prefix, tag string, quorum bool) 
 	var refused []string
 	for _, r := range asList(reply) {
 		text := strings.Replace(fmt.Sprint(r), ": ERR ", ": ", 1)
-		// Full memory and the like pass.
-		no := strings.Contains(text, "NOPERM") || strings.Contains(text, "can't") || strings.Contains(text, "nknown")
-		if no && !slices.Contains(refused, text) {
+		// Servers word a denied command in many ways, so every error counts unless it is
+		// known to be temporary, such as full memory.
+		_, cause, _ := strings.Cut(text, ": ")
+		if !errors.Is(classify(nestedError(cause)), driver.ErrNotApplied) && !slices.Contains(refused, text) {
 			refused = append(refused, text)
 		}
 	}
@@ -102,11 +104,13 @@ type serverInfo map[string]string
 func (d *dispatcher) info(ctx context.Context) (serverInfo, error) {
 	cmd := newCommand(ctx, "info", "everything")
 	if err := d.process(ctx, cmd); err != nil {
-		err = classify(err)
-		if is(err, ProblemPermission) {
+		switch {
+		case isForbidden(err):
 			return serverInfo{}, nil
+		case errors.Is(err, errNoReply):
+			return nil, d.noReply(ctx)
 		}
-		return nil, err
+		return nil, classify(err)
 	}
 	return parseInfo(cmd.Val()), nil
 }

@@ -20,33 +20,23 @@ func (b *Backend) AcquireAll(ctx context.Context, reqs []driver.Request) ([]driv
 		return nil, errSpread
 	}
 	c := &call{ctx: ctx, script: acquireAllScript, ack: true, args: []any{channel(b.opts.Prefix, reqs[0].Manager)}}
-	for i, req := range reqs {
+	for _, req := range reqs {
 		c.keys = append(c.keys, lockKeys(recordKey(b.opts.Prefix, req.Key))...)
 		c.args = append(c.args, req.Owner, micros(req.TTL), b.kept(req.TTL))
-		if i == 0 {
-			c.owner = req.Owner
-		} else {
-			c.others = append(c.others, req.Owner)
-		}
+		c.owners = append(c.owners, req.Owner)
 	}
-	reply, acked, err := b.calls.do(c)
-	if says, ok := serverSays(err); ok && !c.repeated {
-		switch {
-		case strings.HasPrefix(says, "CROSSSLOT"):
-			// It is a cluster, though the client does not know.
-			b.calls.spread.Store(true)
-			return nil, errSpread
-		case strings.HasPrefix(says, "TRYAGAIN"):
-			// The slot is on its way to another node, one key after another.
-			return nil, errSpread
-		}
+	reply, err := b.calls.do(c)
+	if says, _ := serverSays(err); strings.HasPrefix(says, "CROSSSLOT") {
+		// It is a cluster, though the client does not know.
+		b.calls.spread.Store(true)
+		return nil, errSpread
 	}
 	if err != nil {
 		return nil, err
 	}
 	leases, err := acquiredAll(reqs, reply)
-	if err == nil && acked < b.opts.Replicas {
-		return nil, b.takeAllBack(ctx, leases, acked)
+	if err == nil && c.unacked != nil {
+		return nil, b.takeAllBack(ctx, leases, *c.unacked)
 	}
 	return leases, err
 }
@@ -107,15 +97,15 @@ func acquiredAll(reqs []driver.Request, reply any) ([]driver.Lease, error) {
 }
 
 // takeAllBack removes grants that too few replicas have acknowledged.
-func (b *Backend) takeAllBack(ctx context.Context, leases []driver.Lease, acked int) error {
+func (b *Backend) takeAllBack(ctx context.Context, leases []driver.Lease, cause ServerError) error {
 	errs := make([]error, len(leases))
 	var wg sync.WaitGroup
 	for i, lease := range leases {
-		wg.Go(func() { errs[i] = b.takeBack(ctx, lease, acked) })
+		wg.Go(func() { errs[i] = b.takeBack(ctx, lease, cause) })
 	}
 	wg.Wait()
 	for _, err := range errs {
-		if !errors.Is(err, driver.ErrNotApplied) {
+		if !withoutEffect(err) {
 			return err // it may be there all the same
 		}
 	}

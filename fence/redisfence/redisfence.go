@@ -36,8 +36,8 @@
 // value after another, and waits for each answer; a script that adds something is
 // not: set MaxRetries to -1, or make it safe to repeat.
 //
-// The redis.UniversalClient must not be a Ring with several shards, nor send
-// scripts to replicas.
+// [New] refuses a Ring with several shards. The client must not send scripts to
+// replicas.
 package redisfence
 
 import (
@@ -56,6 +56,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/fence"
+	"github.com/go-dlm/dlm/internal/redisclient"
 )
 
 //go:embed check.lua
@@ -92,6 +93,9 @@ type Guard struct {
 func New(client redis.UniversalClient, opts *Options) (*Guard, error) {
 	if client == nil {
 		return nil, invalidf("client is nil")
+	}
+	if ring, ok := redisclient.Underlying(client).(*redis.Ring); ok && max(ring.Len(), len(ring.Options().Addrs)) > 1 {
+		return nil, invalidf("a *redis.Ring with several shards would accept stale tokens when a shard fails")
 	}
 	g := &Guard{client: client, prefix: "dlm:fence:"}
 	if opts != nil && opts.Prefix != "" {

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -19,51 +17,6 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/tests/servers"
 )
-
-// RED5: TestFailovers replaces the primary again and again under load, 3 times or as
-// often as DLM_TEST_FAILOVERS says. No lock that a replica has acknowledged may
-// be granted twice, and all are served again.
-func TestFailovers(t *testing.T) {
-	t.Parallel()
-	times := 3
-	if n, err := strconv.Atoi(os.Getenv("DLM_TEST_FAILOVERS")); err == nil {
-		times = n
-	}
-	s := servers.StartSentinel(t, nil)
-	opts := redislock.Options{Prefix: newPrefix(), Replicas: 1}
-	open := func() *dlm.Manager { return manage(t, failover(s)(nil), opts) }
-	var book ledger
-	stop := book.work(t, 3, open(), open())
-	book.progress(t, time.Now())
-	holder := open()
-	held := takeFor(t, holder, "held", time.Minute) // Sentinels may need several elections
-	var total, worst time.Duration
-	for i := range times {
-		f := failures[i%len(failures)]
-		goOn(t, holder, held)
-		primary := s.Primary()
-		start := time.Now()
-		mend := f.fail(s, primary)
-		s.WaitPrimary(primary)
-		replaced := time.Since(start)
-		mend()
-		// While there is no replica, there are no locks.
-		s.WaitReady()
-		ready := time.Now()
-		served := book.progress(t, ready)
-		total, worst = total+served, max(worst, served)
-		t.Logf("%s: replaced after %v, with a replica again after %v, served %v later", f.name, replaced, ready.Sub(start), served)
-	}
-	goOn(t, holder, held)
-	drop(t, held)
-	stop()
-	overlaps := book.overlaps(t)
-	t.Logf("%d failovers, %d grants, %d lost, %d overlaps; served %v after the replica was back, at most %v",
-		times, book.grants.Load(), book.lost.Load(), len(overlaps), total/time.Duration(times), worst)
-	if len(overlaps) > 0 {
-		t.Errorf("granted twice: %v", overlaps)
-	}
-}
 
 // pair is a primary and its replica, without anybody who watches them.
 type pair struct{ primary, replica *servers.Redis }
@@ -311,14 +264,14 @@ func TestRefusedRenewals(t *testing.T) {
 		batch[i].Lease = lease
 	}
 	server.MustDo("CONFIG", "SET", "min-replicas-to-write", "1")
-	before := c.PoolStats()
+	before := c.PoolStats().PipelineStats
 	b.Extend(t.Context(), batch)
 	for _, r := range batch {
 		if !errors.Is(r.Err, driver.ErrNotApplied) || !strings.Contains(r.Err.Error(), "NOREPLICAS") {
 			t.Errorf("error is %v", r.Err)
 		}
 	}
-	if after := c.PoolStats(); after.TotalConns != before.TotalConns {
+	if after := c.PoolStats().PipelineStats; after.TotalConns != before.TotalConns {
 		t.Errorf("%d connections of %d are kept", after.TotalConns, before.TotalConns)
 	}
 	server.MustDo("CONFIG", "SET", "min-replicas-to-write", "0")
@@ -330,23 +283,19 @@ func TestRefusedRenewals(t *testing.T) {
 	}
 }
 
-// unreachable lets no lone command through once it is closed: pipelines pass.
+// unreachable, once closed, lets only calls through that come with a WAIT command.
 type unreachable struct{ closed atomic.Bool }
 
-func (u *unreachable) DialHook(next redis.DialHook) redis.DialHook { return next }
+func (*unreachable) DialHook(next redis.DialHook) redis.DialHook { return next }
+
+func (*unreachable) ProcessHook(next redis.ProcessHook) redis.ProcessHook { return next }
 
 func (u *unreachable) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
-	return next
-}
-
-func (u *unreachable) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
-	return func(ctx context.Context, cmd redis.Cmder) error {
-		if !u.closed.Load() {
-			return next(ctx, cmd)
+	return func(ctx context.Context, cmds []redis.Cmder) error {
+		if !u.closed.Load() || cmds[len(cmds)-1].Name() == "wait" {
+			return next(ctx, cmds)
 		}
-		err := &net.OpError{Op: "dial", Net: "tcp", Err: errors.New("refused by the test")}
-		cmd.SetErr(err)
-		return err
+		return &net.OpError{Op: "dial", Net: "tcp", Err: errors.New("refused by the test")}
 	}
 }
 

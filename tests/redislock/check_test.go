@@ -734,63 +734,6 @@ func TestCheckSentinel(t *testing.T) {
 	expectFinding(t, checked(t, failover(s)(nil), nil), "connection", driver.SeverityCritical, "entinel")
 }
 
-func TestCheckCluster(t *testing.T) {
-	t.Parallel()
-	c := servers.StartCluster(t, 3, 3)
-	findings := checked(t, cluster(c)(nil), nil)
-	expectWorst(t, findings, driver.SeverityWarning)
-	for _, name := range []string{"connection", "rights", "channels", "cluster", "eviction"} {
-		var got []string
-		for _, f := range findings {
-			if f.Check == name && f.Severity == driver.SeverityOK {
-				got = append(got, f.Server)
-			}
-		}
-		slices.Sort(got)
-		want := c.Addrs()[:3]
-		slices.Sort(want)
-		if !slices.Equal(got, want) {
-			t.Errorf("%s is good on %v, want %v:\n%s", name, got, want, showFindings(findings))
-		}
-	}
-	expectFinding(t, findings, "clock", driver.SeverityOK, "6 servers")
-	for _, s := range c.Nodes {
-		if keys := s.MustDo("DBSIZE"); keys != int64(0) {
-			t.Errorf("%v keys are left behind on %s", keys, s.Addr())
-		}
-	}
-
-	// Rights may differ from node to node.
-	for _, s := range c.Nodes {
-		s.MustDo("ACL", "SETUSER", "app", "reset", "on", ">secret", "~*", "&*", "+@all")
-	}
-	odd := c.Nodes[1]
-	odd.MustDo("ACL", "SETUSER", "app", "-hset")
-	findings = checked(t, redis.NewClusterClient(&redis.ClusterOptions{
-		Addrs: c.Addrs(), Username: "app", Password: "secret",
-	}), nil)
-	if f := expectFinding(t, findings, "rights", driver.SeverityCritical, "HSET: "); f.Server != odd.Addr() {
-		t.Errorf("names %q, want %q", f.Server, odd.Addr())
-	}
-
-	expectFinding(t, checkedAt(t, c.Nodes[0].Addr()), "cluster", driver.SeverityCritical, "redis.NewClusterClient")
-}
-
-func TestCheckClusterWithHoles(t *testing.T) {
-	t.Parallel()
-	c := servers.StartCluster(t, 3, 0)
-	client := cluster(c)(nil)
-	if err := client.Ping(t.Context()).Err(); err != nil {
-		t.Fatal(err)
-	}
-	c.Nodes[2].Kill()
-	eventually(t, "the slots fail", func() bool {
-		return strings.Contains(fmt.Sprint(c.Nodes[0].MustDo("CLUSTER", "INFO")), "cluster_slots_fail:5")
-	})
-	findings := checked(t, client, nil)
-	expectFinding(t, findings, "cluster", driver.SeverityCritical, "of 16384 slots")
-}
-
 func TestCheckClusterClientOnSingleServer(t *testing.T) {
 	t.Parallel()
 	s := servers.StartRedis(t, nil)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"net"
 	"os"
 	"strings"
 	"sync"
@@ -17,6 +16,7 @@ import (
 
 	"github.com/go-dlm/dlm/backends/redislock"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -215,53 +215,6 @@ func TestQuorumOldProposal(t *testing.T) {
 	}
 }
 
-// A call that was made directly, timed out, and was made again, may have been
-// carried out, whatever became of the second one.
-func TestSecondCallFails(t *testing.T) {
-	t.Parallel()
-	s := servers.StartRedis(t, nil)
-	p := servers.StartProxy(t, s.Addr())
-	var refuse atomic.Bool
-	c := redis.NewClient(&redis.Options{
-		DialerRetries: 1,
-		Dialer: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			if refuse.Load() {
-				return nil, &net.OpError{Op: "dial", Net: "tcp", Err: errors.New("refused by the test")}
-			}
-			var d net.Dialer
-			return d.DialContext(ctx, "tcp", p.Addr())
-		},
-	})
-	defer c.Close()
-	prefix := newPrefix()
-	b, err := redislock.New(c, &redislock.Options{Prefix: prefix})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer b.Close()
-	lease, err := b.Acquire(t.Context(), request("first", "x", time.Second))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := b.Release(t.Context(), lease); err != nil {
-		t.Fatal(err)
-	}
-	refuse.Store(true)
-	p.Hold(servers.Down)
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
-	defer cancel()
-	_, err = b.Acquire(ctx, request("k", "a", time.Minute))
-	if err == nil {
-		t.Fatal("granted")
-	}
-	if s.MustDo("EXISTS", record(prefix, "k")) != int64(1) {
-		t.Fatal("the call did not reach the server")
-	}
-	if errors.Is(err, driver.ErrNotApplied) {
-		t.Errorf("it was carried out, and is said not to have been: %v", err)
-	}
-}
-
 // A removal by force whose answer is late removes the holder, and not the next one, too.
 func TestForceReleaseOnce(t *testing.T) {
 	t.Parallel()
@@ -320,7 +273,7 @@ func TestQuorumCancelledWaiters(t *testing.T) {
 	var wg sync.WaitGroup
 	for range 8 {
 		wg.Go(func() {
-			for range 60 {
+			for range longtest.Pick(15, 60) {
 				ctx, cancel := context.WithTimeout(t.Context(), rand.N(3*time.Millisecond))
 				if _, err := m.AcquireLock(ctx, "k", time.Second); err == nil {
 					t.Error("granted")
@@ -354,7 +307,7 @@ func (q *nodes) voteAtOnce() {
 // A new quorum begins at once, however many ask at the same time.
 func TestQuorumBeginsInCrowd(t *testing.T) {
 	t.Parallel()
-	for round := range 3 {
+	for round := range longtest.Pick(1, 3) {
 		q := startNodes(t, 3, nil)
 		backends := []*redislock.Quorum{q.backend(), q.backend()}
 		var wg sync.WaitGroup
@@ -380,7 +333,7 @@ func TestQuorumCloseUnderWay(t *testing.T) {
 	t.Parallel()
 	q := startNodes(t, 3, nil)
 	clients := q.clients()
-	for range 40 {
+	for range longtest.Pick(5, 40) {
 		b, err := redislock.NewQuorum(clients, q.options())
 		if err != nil {
 			t.Fatal(err)

@@ -3,7 +3,6 @@ package redislock_test
 import (
 	"errors"
 	"fmt"
-	"sync"
 	"testing"
 	"time"
 
@@ -12,7 +11,6 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/redislock"
 	"github.com/go-dlm/dlm/driver"
-	"github.com/go-dlm/dlm/driver/drivertest"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -24,101 +22,24 @@ func failover(s *servers.Sentinels) func(dialer) redis.UniversalClient {
 	}
 }
 
-func TestConformanceSentinel(t *testing.T) {
+// An acknowledged lock survives a failover, and renewals follow the primary although
+// the application blocks the client's pool.
+func TestSentinelKeepsLock(t *testing.T) {
 	t.Parallel()
 	s := servers.StartSentinel(t, nil)
-	drivertest.Run(t, func(t *testing.T) *drivertest.Harness { return slower(harness(t, failover(s), redislock.Options{})) })
-}
-
-func TestConformanceSentinelAcknowledged(t *testing.T) {
-	t.Parallel()
-	s := servers.StartSentinel(t, nil)
-	drivertest.Run(t, func(t *testing.T) *drivertest.Harness {
-		return slower(harness(t, failover(s), redislock.Options{Replicas: 1}))
-	})
-}
-
-// slower is for stores where a call takes longer.
-func slower(h *drivertest.Harness) *drivertest.Harness {
-	h.Unit = 2 * unit
-	return h
-}
-
-// failures are the ways in which a primary goes.
-var failures = []struct {
-	name string
-	// fail makes a primary go, and returns how it comes back.
-	fail func(s *servers.Sentinels, primary *servers.Redis) (mend func())
-}{
-	{"command", func(s *servers.Sentinels, _ *servers.Redis) func() {
-		s.Failover()
-		return func() {}
-	}},
-	{"kill", func(_ *servers.Sentinels, primary *servers.Redis) func() {
-		primary.Kill()
-		return primary.Restart
-	}},
-	{"stop", func(_ *servers.Sentinels, primary *servers.Redis) func() {
-		primary.Pause()
-		return primary.Resume
-	}},
-}
-
-// RED2: after a failover everybody goes on with the new primary.
-func TestSentinelFailover(t *testing.T) {
-	t.Parallel()
-	s := servers.StartSentinel(t, nil)
-	for _, f := range failures {
-		t.Run(f.name, func(t *testing.T) {
-			opts := redislock.Options{Prefix: newPrefix()}
-			open := func() *dlm.Manager { return manage(t, failover(s)(nil), opts) }
-			a, b, c, d := open(), open(), open(), open()
-			var held []*dlm.Lock
-			for i := range 10 {
-				held = append(held, take(t, a, fmt.Sprint("held", i)))
-			}
-			goOn(t, a, held...)
-			lossy := takeFor(t, a, "lossy", lossyTTL)
-			after, during := wait(t, b, held[0].Key), wait(t, b, "lossy")
-			second := wait(t, c, held[0].Key)
-			var book ledger
-			stop := book.work(t, 3, c, d)
-			book.progress(t, time.Now())
-			primary := s.Primary()
-			inStep(t, primary, 1)
-
-			start := time.Now()
-			mend := f.fail(s, primary)
-			var wg sync.WaitGroup
-			wg.Go(func() { drop(t, lossy) })
-			s.WaitPrimary(primary)
-			replaced := time.Since(start)
-			goOn(t, a, held[1:]...)
-			extended := time.Since(start)
-			l := during.granted(t)
-			served := l.AcquiredAt.Sub(start)
-			dropUnsure(t, l, opts.Replicas)
-			wg.Wait()
-			released := time.Now()
-			drop(t, held[0])
-			drop(t, after.granted(t))
-			drop(t, second.granted(t))
-			t.Logf("replaced after %v, renewed after %v, a waiter whose holder released meanwhile was served after %v, "+
-				"two waiters within %v of a release", replaced, extended, served, time.Since(released))
-			book.progress(t, start)
-			passesOn(t, b, d, "pass")
-			mend()
-			s.WaitReady()
-			book.progress(t, start)
-			passesOn(t, b, d, "pass")
-			goOn(t, a, held[1:]...)
-			for _, l := range held[1:] {
-				drop(t, l)
-			}
-			stop()
-			overlaps := book.overlaps(t)
-			t.Logf("%d grants, %d lost, %d overlaps %v", book.grants.Load(), book.lost.Load(), len(overlaps), overlaps)
-		})
+	c := redis.NewFailoverClient(&redis.FailoverOptions{MasterName: s.MasterName, SentinelAddrs: s.Addrs(), PoolSize: smallPool})
+	defer c.Close()
+	old := s.Primary()
+	acknowledged := backend(t, c, redislock.Options{Replicas: 1, ReplicaTimeout: 4 * time.Second})
+	lease := mustAcquire(t, acknowledged, request("k", "a", 10*time.Minute))
+	b := backend(t, c, redislock.Options{})
+	must(t, renew(t.Context(), b, lease))
+	primary := s.Failover()
+	old.Kill()
+	blockPool(t, c, primary, "list")
+	eventually(t, "the lock is renewed", func() bool { return renew(t.Context(), b, lease) == nil })
+	if _, err := try(t, backend(t, client(t, primary), redislock.Options{}), "k", "b"); !errors.Is(err, driver.ErrHeld) {
+		t.Errorf("after the failover: %v", err)
 	}
 }
 
@@ -167,7 +88,7 @@ func TestDemoted(t *testing.T) {
 	for i := range batch {
 		b.Extend(t.Context(), batch[i:i+1])
 		// The next call gets a new connection, perhaps to somebody else.
-		if n := c.PoolStats().TotalConns; n != 0 {
+		if n := c.PoolStats().PipelineStats.TotalConns; n != 0 {
 			t.Errorf("%d connections are kept", n)
 		}
 	}

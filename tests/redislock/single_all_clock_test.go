@@ -26,7 +26,7 @@ func TestSingleAllAfterClockIsSetBack(t *testing.T) {
 	if _, err := b.Acquire(t.Context(), driver.Request{Key: "3", Owner: "3", TTL: time.Minute, Limit: 1}); err != nil {
 		t.Fatal(err)
 	}
-	acquire, all := timed(source(t, r.admin, acquireParts...)), timed(source(t, r.admin, "record", "acquire_all"))
+	acquire, all := timed(source(t, r.admin, acquireParts...)), timed(source(t, r.admin, "record", "cancellable", "acquire_all"))
 	const keep, life, ttl = 24 * 60 * 60 * 1000, 700_000, 1_000_000
 	for i, kinds := range [][]string{{"x1"}, {"s1", "s1"}, {"s1", "x1"}, {"x1", "x1"}} {
 		now := time.Now().UnixMicro()

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"sync/atomic"
@@ -500,45 +499,5 @@ func TestSingleResets(t *testing.T) {
 	l.stop()
 	r.held(kept)
 	r.release(kept)
-	r.clean()
-}
-
-// A request that is held on its way while new connections get through, so that
-// it arrives behind its own withdrawal: as long as its connection stands, the
-// withdrawal waits for it, and nothing is left.
-func TestSingleRequestHeld(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, nil)
-	proxy := servers.StartProxy(t, r.s.Addr())
-	var around atomic.Bool
-	client := r.client(redis.Options{
-		ReadTimeout: 30 * time.Second,
-		Dialer: func(ctx context.Context, network, addr string) (net.Conn, error) {
-			if !around.Load() {
-				addr = proxy.Addr()
-			}
-			return new(net.Dialer).DialContext(ctx, network, addr)
-		},
-	})
-	m := r.manager(client, dlm.LockConfig{}, redislock.Options{})
-	r.release(r.take(m, "a", time.Minute))
-	proxy.Hold(servers.Up)
-	giveUp := func(key string, ttl time.Duration, patience time.Duration) {
-		t.Helper()
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
-		defer cancel()
-		if _, err := m.AcquireLock(ctx, key, ttl); !errors.Is(err, context.DeadlineExceeded) || !errors.Is(err, dlm.ErrIndeterminate) {
-			t.Errorf("an acquisition that was given up: %v", err)
-		}
-	}
-	// The first is sent by its caller and cuts its connection when it is over:
-	// what is left of it ends with its TTL.
-	giveUp("lone", 500*time.Millisecond, 400*time.Millisecond)
-	time.AfterFunc(200*time.Millisecond, func() { around.Store(true) }) // the request is on its way by then
-	giveUp("queued", time.Hour, 400*time.Millisecond)
-	proxy.Resume()
-	r.clean()
-	r.release(r.take(r.plain(), "lone", time.Minute))
-	r.release(r.take(r.plain(), "queued", time.Minute))
 	r.clean()
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/redislock"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -494,7 +495,7 @@ func (r *rig) loseParts(t *testing.T, b *redislock.Backend, req driver.Request, 
 // tokens are kept once the last lock has ended.
 func TestSingleEverythingExpires(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(3) {
+	for seed := range longtest.Pick[uint64](1, 3) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			r := newRig(t, nil)
@@ -504,7 +505,7 @@ func TestSingleEverythingExpires(t *testing.T) {
 			ctx := t.Context()
 			const longest = 20 * time.Second
 			leases := map[string]driver.Lease{}
-			for n := range 1500 {
+			for n := range longtest.Pick(500, 1500) {
 				key, owner := fmt.Sprint(rnd.IntN(2)), fmt.Sprint(rnd.IntN(6))
 				k := kinds[rnd.IntN(len(kinds))]
 				ttl := []time.Duration{time.Millisecond, 20 * time.Millisecond, longest}[rnd.IntN(3)]
@@ -754,22 +755,15 @@ func TestSingleClockSet(t *testing.T) {
 	}
 }
 
-// source is a script of the package, put together of its parts. The server must know
-// it already.
+// source assembles a script of the package, which the server must know already. The
+// result takes no request ID.
 func source(t *testing.T, admin *redis.Client, parts ...string) string {
 	t.Helper()
-	var text strings.Builder
-	for _, part := range parts {
-		b, err := os.ReadFile(filepath.Join("..", "..", "backends", "redislock", "lua", part+".lua"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		text.Write(b)
-	}
-	if known, err := admin.ScriptExists(t.Context(), fmt.Sprintf("%x", sha1.Sum([]byte(text.String())))).Result(); err != nil || !known[0] {
+	text := luaSource(t, parts...)
+	if known, err := admin.ScriptExists(t.Context(), fmt.Sprintf("%x", sha1.Sum([]byte(text)))).Result(); err != nil || !known[0] {
 		t.Fatalf("the server does not know a script of these parts: %v, %v", known, err)
 	}
-	return text.String()
+	return strings.Replace(text, luaSource(t, "cancellable"), "", 1)
 }
 
 // TTL5: a script sees the keys as of when it began, but PEXPIRE goes by the clock. So a

@@ -193,6 +193,9 @@ func (r *rig) residue() []string {
 	var left []string
 	b := r.backend(redislock.Options{})
 	for _, name := range r.names() {
+		if strings.HasSuffix(name, "}:c") && r.admin.PTTL(r.Context(), name).Val() > 0 {
+			continue // cancelled request IDs, which expire
+		}
 		key, ok := strings.CutPrefix(name, r.prefix+"{")
 		key, closes := strings.CutSuffix(key, "}")
 		fields, err := r.admin.HKeys(r.Context(), name).Result()

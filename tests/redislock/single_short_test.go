@@ -14,13 +14,14 @@ import (
 
 	"github.com/go-dlm/dlm/backends/redislock"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 // The parts of the scripts, as the backend puts them together.
 var (
-	acquireParts = []string{"record", "acquire", "acquire_wait", "acquire_permit", "acquire_full", "tell", "queue", "acquire_slow"}
+	acquireParts = []string{"record", "cancellable", "acquire", "acquire_wait", "acquire_permit", "acquire_full", "tell", "queue", "acquire_slow"}
 	releaseParts = []string{"record", "release", "tell", "release_next", "release_permit", "queue", "release_slow"}
-	resizeParts  = []string{"record", "acquire", "acquire_full", "tell", "queue", "resize", "acquire_slow"}
+	resizeParts  = []string{"record", "cancellable", "acquire", "acquire_full", "tell", "queue", "resize", "acquire_slow"}
 	forceParts   = []string{"record", "force", "tell", "queue", "force_slow"}
 	extendParts  = []string{"each", "extend"}
 )
@@ -117,7 +118,7 @@ func TestSingleShortWays(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	seed := uint64(time.Now().UnixNano())
+	seed := longtest.Pick(1, uint64(time.Now().UnixNano()))
 	t.Logf("seed %d", seed)
 	rnd := rand.New(rand.NewPCG(seed, 0))
 	now := time.Now().UnixMicro()
@@ -222,7 +223,7 @@ func TestSingleShortWays(t *testing.T) {
 
 	var mode string
 	var calm bool
-	for n := range 20_000 {
+	for n := range longtest.Pick(1000, 20_000) {
 		if n%50 == 0 {
 			// A while in which most agree on what they want.
 			mode = []string{"x1", "x2", "x3", "x3", "x5", "s1"}[rnd.IntN(6)]

@@ -1,6 +1,7 @@
 package servers
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,19 +43,24 @@ func StartCluster(tb TB, primaries, replicas int) *Cluster {
 func newNode(tb TB) *Redis {
 	tb.Helper()
 	r := newRedis(tb, nil)
-	r.withBus = true
+	r.withBus = redisVersion(r.bin) >= 7 // older servers cannot choose the port
 	r.prepare = func() ([]string, error) {
-		return r.dataArgs(&RedisConfig{Args: []string{
+		// The departures from the defaults make a failover quicker or more likely. None
+		// prevents one.
+		args := []string{
 			"--cluster-enabled", "yes",
 			"--cluster-config-file", "nodes.conf",
-			"--cluster-port", strconv.Itoa(r.bus),
 			"--cluster-announce-ip", "127.0.0.1",
 			"--cluster-node-timeout", "1000",
 			"--cluster-replica-validity-factor", "0",
 			"--cluster-require-full-coverage", "no",
 			// Replicas stay with their primaries, even with those that have no slots.
 			"--cluster-migration-barrier", "1000",
-		}})
+		}
+		if r.withBus {
+			args = append(args, "--cluster-port", strconv.Itoa(r.bus))
+		}
+		return r.dataArgs(&RedisConfig{Args: args})
 	}
 	return r
 }
@@ -71,7 +77,11 @@ func (c *Cluster) create(primaries int) error {
 		r.id = fmt.Sprint(id)
 		if i < primaries {
 			s := share(i, primaries)
-			if _, err := r.ask(ctx, "CLUSTER", "ADDSLOTSRANGE", strconv.Itoa(s.first), strconv.Itoa(s.last)); err != nil {
+			add := []string{"CLUSTER", "ADDSLOTS"}
+			for slot := s.first; slot <= s.last; slot++ {
+				add = append(add, strconv.Itoa(slot))
+			}
+			if _, err := r.Do(ctx, add...); err != nil {
 				return err
 			}
 		}
@@ -81,7 +91,8 @@ func (c *Cluster) create(primaries int) error {
 		}
 	}
 	for _, r := range c.Nodes[1:] {
-		if _, err := c.Nodes[0].ask(ctx, "CLUSTER", "MEET", "127.0.0.1", strconv.Itoa(r.port), strconv.Itoa(r.bus)); err != nil {
+		bus := cmp.Or(r.bus, r.port+10000)
+		if _, err := c.Nodes[0].ask(ctx, "CLUSTER", "MEET", "127.0.0.1", strconv.Itoa(r.port), strconv.Itoa(bus)); err != nil {
 			return err
 		}
 	}

@@ -125,8 +125,7 @@ func (r *Redis) dataArgs(cfg *RedisConfig) ([]string, error) {
 		"--bind", "127.0.0.1",
 		"--dir", r.dir,
 		"--daemonize", "no",
-		"--protected-mode", "no",
-		"--save", "",
+		"--save", "", // tests of snapshots call SAVE at the worst moment
 		"--repl-diskless-sync-delay", "0",
 	}
 	port := strconv.Itoa(r.port)
@@ -378,6 +377,12 @@ func (r *Redis) answers(ctx context.Context, pid int) error {
 		return err
 	} else if v != "PONG" {
 		return fmt.Errorf("PING is answered by %v", v)
+	}
+	if option(r.argv, "--rename-command") == "INFO" {
+		if !strings.Contains(r.current().output(), "Ready to accept connections") {
+			return errors.New("our process does not listen yet")
+		}
+		return nil
 	}
 	info, err := r.info(ctx, "server")
 	if err != nil {

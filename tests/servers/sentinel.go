@@ -70,7 +70,7 @@ func (s *Sentinels) newSentinel(primary *Redis, tuned bool) *Redis {
 	r := &Redis{tb: s.tb, bin: command(s.tb, redisProgram)}
 	r.prepare = func() ([]string, error) {
 		var b strings.Builder
-		fmt.Fprintf(&b, "port %d\nbind 127.0.0.1\ndir %q\ndaemonize no\nprotected-mode no\n", r.port, r.dir)
+		fmt.Fprintf(&b, "port %d\nbind 127.0.0.1\ndir %q\ndaemonize no\n", r.port, r.dir)
 		fmt.Fprintf(&b, "sentinel monitor %s 127.0.0.1 %d %d\n", s.MasterName, primary.port, sentinelCount/2+1)
 		if primary.password != "" {
 			fmt.Fprintf(&b, "sentinel auth-pass %s %q\n", s.MasterName, primary.password)

@@ -51,6 +51,7 @@ local function renew(i)
     return 1
   end
   if not more or not call('HGET', main, 'm') then return absent(main, 0) end
+  if #KEYS == count then return 'TRYAGAIN the set of holders was not declared' end
   local longest = call('ZRANGE', holders, -1, -1, 'WITHSCORES')[2]
   local ends = tonumber(call('ZSCORE', holders, owner) or 0)
   local o = call('HGET', main, 'o' .. owner)

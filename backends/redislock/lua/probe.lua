@@ -1,7 +1,7 @@
 -- Tries every command that the scripts use, on keys of its own, and leaves
 -- nothing behind. ARGV: channel.
 -- Returns what the server said against each command that it refused.
-local main, queue, holders = KEYS[1], KEYS[2], KEYS[3]
+local main, queue, holders, cancelled = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
 local refused = {}
 local function try(...)
   local answer = redis.pcall(...)
@@ -16,7 +16,7 @@ try('PEXPIRE', main, 1000)
 try('PTTL', main)
 try('HSET', main, 'h', '')
 try('HDEL', main, 'h')
-for _, key in ipairs({queue, holders}) do
+for _, key in ipairs({queue, holders, cancelled}) do
   try('ZREMRANGEBYRANK', key, 0, -1)
   try('ZADD', key, 1, 'a')
   try('ZRANGE', key, 0, 0)
@@ -26,9 +26,9 @@ for _, key in ipairs({queue, holders}) do
   try('ZCARD', key)
   try('ZREM', key, 'a')
 end
-if KEYS[4] then -- what a quorum uses besides
-  try('GET', KEYS[4])
-  try('SET', KEYS[4], '', 'PX', 1)
+if KEYS[5] then -- what a quorum uses besides
+  try('GET', KEYS[5])
+  try('SET', KEYS[5], '', 'PX', 1)
 end
 try('PUBLISH', ARGV[1], '')
 return refused

@@ -13,9 +13,8 @@
 --   s<owner>   of each waiter: ticket, time of lapsing, life, kind, TTL, time of
 --              arrival, channel, wake
 -- With :q behind the name, it is the queue, owners by ticket, and with :h the holders
--- counted in m, by expiry. They are named after the record, whatever the other KEYS
--- are: calls that are made together name the records only, and a client's hooks may
--- change names.
+-- counted in m, by expiry. Every caller declares both in KEYS. The names are derived from
+-- the record's, so that all versions agree on them if a client hook renames keys.
 --
 -- All times are in us by the server's clock, which may be set: what then seems to last
 -- longer than it can is cut to what it can last. A TTL is therefore that of the renewal

@@ -25,7 +25,8 @@ end
 -- the last save, which begins with the start of the server, nor a place in its
 -- memory has changed, it is the same run of the same server.
 local saved = redis.pcall('LASTSAVE')
-local sign = tostring(saved) .. '/' .. tostring(redis):gsub('%s', '')
+local address = tostring(redis):gsub('%s', '')
+local sign = tostring(saved) .. '/' .. address
 
 local function mark(from, run)
   call('SET', KEYS[3], string.format('%.0f', from) .. ' ' .. (run or '') .. ' ' .. sign)
@@ -60,6 +61,10 @@ if mine or not holder and (not first or first == owner) then
     mark(from, id)
   elseif id and signed ~= sign then
     mark(from, id)
+  elseif not id and string.match(signed or '', '/(.*)') ~= address then
+    -- Without INFO, a new address is the only sign of a restart. Assume data loss.
+    mark(now, run)
+    return {2, now, tonumber(ARGV[8])}
   end
   if mine then
     if now + ARGV[2] > expires then

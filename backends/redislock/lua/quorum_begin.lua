@@ -1,7 +1,11 @@
--- Has a node without data vote at once, because it is known to be new. KEYS[1]:
--- since when the node has its data, and its run id. ARGV[1]: the run id of the node that was
--- looked at.
-if string.find(redis.call('INFO', 'server'), 'run_id:' .. ARGV[1], 1, true) then
-  redis.call('SET', KEYS[1], '0 ' .. ARGV[1], 'NX')
+-- Lets an empty node vote at once, because the whole quorum is new.
+-- KEYS[1]: the node's marker, see quorum_acquire.lua. ARGV[1]: the server instance that
+-- was seen empty. Nothing is written if the server has restarted since.
+-- Returns the instance: the run ID, or without INFO the address of the Lua library.
+local info = redis.pcall('INFO', 'server')
+local run = type(info) == 'string' and string.match(info, 'run_id:(%w+)')
+local address = tostring(redis):gsub('%s', '')
+if ARGV[1] == (run or address) then
+  redis.call('SET', KEYS[1], '0 ' .. (run or '') .. ' /' .. address, 'NX')
 end
-return 1
+return run or address

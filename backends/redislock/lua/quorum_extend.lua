@@ -11,13 +11,16 @@ local answers = {}
 for i = 1, #KEYS do
   local main = KEYS[i]
   local owner, wanted, life = ARGV[4 * i - 1], tonumber(ARGV[4 * i]), ARGV[4 * i + 1]
-  local h = call('HGET', main, 'h')
+  local h = redis.pcall('HGET', main, 'h')
   local last, expires, token, ttl, since, channel, holder, attempt = 0, 0
+  local readable = true
   if h then
-    last, expires, token, ttl, since, channel, holder, attempt = unpack(h)
+    readable, last, expires, token, ttl, since, channel, holder, attempt = pcall(unpack, h)
   end
   local answer = 0
-  if expires > now then
+  if not readable or type(expires) ~= 'number' then
+    answer = 2 -- an unknown record must not fail the rest of the batch
+  elseif expires > now then
     answer = 2
     if holder == owner and (token == wanted or token < wanted and ARGV[4 * i + 2] == '1') then
       answer = 1

@@ -1,0 +1,12 @@
+-- Cancels a request that may still arrive.
+-- KEYS[1]: sorted set of cancelled request IDs, scored by expiry in seconds.
+-- ARGV: request ID, retention in seconds.
+local call, cancelled = redis.call, KEYS[1]
+local now = tonumber(call('TIME')[1])
+-- A full server allows every write that follows one which needs no memory.
+call('ZREM', cancelled, ARGV[1])
+local expired = #call('ZRANGEBYSCORE', cancelled, '-inf', now, 'LIMIT', 0, 100)
+if expired > 0 then call('ZREMRANGEBYRANK', cancelled, 0, expired - 1) end
+call('ZADD', cancelled, now + ARGV[2], ARGV[1])
+call('PEXPIRE', cancelled, ARGV[2] * 1000)
+return 1

@@ -1,0 +1,202 @@
+package redislock_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/go-dlm/dlm/backends/redislock"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/tests/servers"
+)
+
+// stallingNetwork can stall the open connections while new ones keep working.
+type stallingNetwork struct {
+	t       *testing.T
+	servers []*servers.Redis
+	proxies []*servers.Proxy
+	clients []redis.UniversalClient
+	stalled atomic.Bool
+}
+
+func newStallingNetwork(t *testing.T, nodes int, readTimeout time.Duration) *stallingNetwork {
+	n := &stallingNetwork{t: t, servers: servers.StartMasters(t, nodes, nil)}
+	for _, s := range n.servers {
+		proxy := servers.StartProxy(t, s.Addr())
+		c := redis.NewClient(&redis.Options{
+			Addr: s.Addr(), ReadTimeout: readTimeout,
+			Dialer: func(ctx context.Context, network, addr string) (net.Conn, error) {
+				if !n.stalled.Load() {
+					addr = proxy.Addr()
+				}
+				return new(net.Dialer).DialContext(ctx, network, addr)
+			},
+		})
+		t.Cleanup(func() { c.Close() })
+		n.proxies, n.clients = append(n.proxies, proxy), append(n.clients, c)
+	}
+	return n
+}
+
+func (n *stallingNetwork) stall() {
+	n.stalled.Store(true)
+	for _, p := range n.proxies {
+		p.Hold(servers.Up)
+	}
+}
+
+// deliver closes the clients and returns when the servers have run the stalled requests.
+func (n *stallingNetwork) deliver() {
+	for i, s := range n.servers {
+		n.clients[i].Close()
+		before := s.Commands()["evalsha"]
+		n.proxies[i].Resume()
+		eventually(n.t, "the stalled request arrives", func() bool {
+			return n.proxies[i].Conns() == 0 && s.Commands()["evalsha"] > before
+		})
+	}
+}
+
+// warmUp opens the connections and loads the scripts, so that the next request is
+// sent, and is not refused with NOSCRIPT.
+func warmUp(t *testing.T, b inspectable) {
+	t.Helper()
+	eventually(t, "the backend works", func() bool {
+		_, err := b.Acquire(t.Context(), request("warm-up", "warm-up", time.Minute))
+		return err == nil
+	})
+}
+
+// A request that reaches the server after its owner's release or withdrawal takes nothing.
+func TestLateRequestIsRefused(t *testing.T) {
+	t.Parallel()
+	for _, tc := range []struct {
+		name        string
+		nodes       int
+		readTimeout time.Duration
+		callTimeout time.Duration
+	}{
+		{"context timeout", 1, patience, time.Second},
+		{"read timeout", 1, time.Second, patience},
+		{"quorum", 3, patience, time.Second},
+	} {
+		for _, ending := range []string{"withdrawal", "release", "release by another process"} {
+			t.Run(tc.name+"/"+ending, func(t *testing.T) {
+				t.Parallel()
+				n := newStallingNetwork(t, tc.nodes, tc.readTimeout)
+				other := openBackend(t, clientsOf(t, n.servers, redis.Options{}))
+				warmUp(t, other)
+				b := openBackend(t, n.clients)
+				eventually(t, "all nodes are connected", func() bool {
+					_, err := b.Inspect(t.Context(), "k")
+					return err == nil
+				})
+				n.stall()
+				ctx, cancel := context.WithTimeout(t.Context(), tc.callTimeout)
+				defer cancel()
+				req := request("k", "a", time.Minute)
+				if _, err := b.Acquire(ctx, req); err == nil || errors.Is(err, driver.ErrNotApplied) {
+					t.Fatalf("got %v, want an unknown outcome", err)
+				}
+				lease, releaser := driver.Lease{Key: "k", Owner: "a"}, b
+				if ending != "withdrawal" {
+					eventually(t, "the retry succeeds", func() bool {
+						var err error
+						lease, err = b.Acquire(t.Context(), req)
+						return err == nil
+					})
+				}
+				if ending == "release by another process" {
+					b.Close()
+					releaser = other
+				}
+				eventually(t, "the key is released", func() bool { return releaser.Release(t.Context(), lease) == nil })
+				b.Close()
+				n.deliver()
+				if _, err := other.Acquire(t.Context(), request("k", "b", time.Minute)); err != nil {
+					t.Errorf("after the late request: %v", err)
+				}
+			})
+		}
+	}
+}
+
+// The same holds for tickets, permits and multi-key requests, and on a full server.
+func TestLateRequestKinds(t *testing.T) {
+	t.Parallel()
+	for name, send := range map[string]func(context.Context, *redislock.Backend, driver.Request) error{
+		"ticket": func(ctx context.Context, b *redislock.Backend, req driver.Request) error {
+			req.Enqueue = true
+			_, err := b.Acquire(ctx, req)
+			return err
+		},
+		"resize": func(ctx context.Context, b *redislock.Backend, req driver.Request) error {
+			req.Enqueue, req.Limit = true, 3
+			_, err := b.Resize(ctx, req, 2)
+			return err
+		},
+		"multi-key": func(ctx context.Context, b *redislock.Backend, req driver.Request) error {
+			req.Key += req.Owner
+			_, err := b.AcquireAll(ctx, []driver.Request{request("first"+req.Owner, "first", time.Minute), req})
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n := newStallingNetwork(t, 1, patience)
+			s, b := n.servers[0], backend(t, n.clients[0], redislock.Options{})
+			must(t, send(t.Context(), b, request("k", "holder", time.Minute)))
+			n.stall()
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			if err := send(ctx, b, request("k", "late", time.Minute)); !errors.Is(err, context.DeadlineExceeded) {
+				t.Fatal(err)
+			}
+			s.MustDo("CONFIG", "SET", "maxmemory", "1")
+			must(t, b.Release(t.Context(), driver.Lease{Key: "k", Owner: "late"}))
+			must(t, b.Release(t.Context(), driver.Lease{Key: "klate", Owner: "late"}))
+			s.MustDo("CONFIG", "SET", "maxmemory", "0")
+			n.deliver()
+			list, err := backend(t, client(t, s), redislock.Options{}).List(t.Context(), "", "", 0)
+			if err != nil || strings.Contains(fmt.Sprint(list), "late") {
+				t.Errorf("after the late request: %+v, %v", list, err)
+			}
+		})
+	}
+}
+
+func TestCancelledRequestsExpire(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	const key = "dlm:{k}:c"
+	r.s.MustDo("ZADD", key, "1", "expired")
+	for _, id := range []string{"a", "b"} {
+		r.s.MustDo("EVAL", luaSource(t, "cancel"), "1", key, id, "600")
+	}
+	if ids := r.admin.ZRange(t.Context(), key, 0, -1).Val(); !slices.Equal(ids, []string{"a", "b"}) {
+		t.Errorf("the set holds %q", ids)
+	}
+	r.expires("a cancellation", 10*time.Minute)
+}
+
+func TestSlowRequestIsSentOnce(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	proxy := servers.StartProxy(t, r.s.Addr())
+	b := backend(t, r.client(redis.Options{Addr: proxy.Addr()}), redislock.Options{})
+	warmUp(t, b)
+	before := r.scripts()
+	proxy.Delay(servers.Down, 400*time.Millisecond)
+	mustAcquire(t, b, request("k", "a", time.Minute))
+	if n := r.scripts() - before; n != 1 {
+		t.Errorf("the server ran %d scripts", n)
+	}
+}
