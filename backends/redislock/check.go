@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math"
-	"math/rand/v2"
 	"net"
 	"slices"
 	"strconv"
@@ -16,7 +14,6 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
-	"github.com/redis/go-redis/v9/maintnotifications"
 
 	"github.com/go-dlm/dlm/driver"
 )
@@ -87,7 +84,7 @@ func checkNodes(ctx context.Context, cluster *redis.ClusterClient, name string, 
 	if err != nil {
 		c := newCheck(cluster, name, opts)
 		if says, ok := serverSays(err); ok && strings.Contains(says, "cluster support disabled") {
-			c.add(checkCluster, driver.SeverityCritical, "the client is one for a cluster, and the server is not part of any",
+			c.add(checkCluster, driver.SeverityCritical, "a cluster client is used, but the server is not in cluster mode",
 				"use redis.NewClient, or redis:// in a URL")
 		} else {
 			c.failed(err)
@@ -238,7 +235,7 @@ func (c *check) run(ctx context.Context) {
 	if c.encrypted() {
 		how = "over TLS"
 	}
-	c.ok(checkConnection, "answers within %v, %s", short(took), how)
+	c.ok(checkConnection, "responds within %v, %s", short(took), how)
 	if sharesMainPool(c.client) {
 		c.add(checkConnection, driver.SeverityWarning,
 			"PipelinePoolSize is negative, so blocking commands of the application can delay renewals until locks expire", fixPool)
@@ -255,7 +252,7 @@ func (c *check) run(ctx context.Context) {
 		c.channels(ctx)
 	}
 	for _, r := range c.clocks[:min(1, len(c.clocks))] {
-		c.ok(checkClock, "%s this machine's, give or take %v, which locks do not depend on", ahead(r.offset), short(r.within))
+		c.ok(checkClock, "%s this machine's clock (±%v); locks do not depend on that", ahead(r.offset), short(r.within))
 	}
 	c.followers(ctx)
 }
@@ -271,42 +268,42 @@ func (c *check) failed(err error) {
 	cause := reason(err)
 	hint := ""
 	if single, ok := asSingle(c.client); ok && isFailover(single) {
-		hint = "; it is found through Sentinel, so check that the sentinels run and know the name of the primary"
+		hint = "; check that the sentinels are running and know the primary's name"
 	}
 	switch {
 	case problem == ProblemAuth:
-		c.add(checkAuth, driver.SeverityCritical, "the server does not accept user and password: "+cause,
-			"give the client the name and the password of a user of the server (ACL LIST), or a password alone where requirepass is set")
+		c.add(checkAuth, driver.SeverityCritical, "authentication failed: "+cause,
+			"set a valid user name and password (ACL LIST), or only the password if the server uses requirepass")
 	case problem == ProblemTLS:
 		c.add(checkTLS, driver.SeverityCritical, "client and server do not agree on TLS: "+cause, fixTLS)
 	case problem == ProblemNotRedis:
-		c.add(checkProduct, driver.SeverityCritical, "what answers is no Redis server: "+cause,
+		c.add(checkProduct, driver.SeverityCritical, "the server is not Redis, or lacks a required command: "+cause,
 			"check host and port; locks need Redis "+oldest+" or later, or Valkey")
 	case problem == ProblemDatabase:
 		c.add(checkDatabase, driver.SeverityCritical, "the server has no such database: "+cause,
 			"use database 0, or raise databases in redis.conf")
 	case problem == ProblemPermission:
-		c.add(checkRights, driver.SeverityCritical, "the user lacks a right: "+cause, c.aclFix())
+		c.add(checkRights, driver.SeverityCritical, "permission denied: "+cause, c.aclFix())
 	case spoke && strings.HasPrefix(says, "DENIED"):
-		c.add(checkConnection, driver.SeverityCritical, "the server is in protected mode and serves its own machine only",
+		c.add(checkConnection, driver.SeverityCritical, "the server is in protected mode and accepts only local connections",
 			"set a password (CONFIG SET requirepass), or protected-mode no in redis.conf where the network is safe")
 	case spoke:
-		c.add(checkConnection, driver.SeverityCritical, "the server refuses to serve: "+cause,
-			"see the log of the server; if it is starting or busy, try again")
+		c.add(checkConnection, driver.SeverityCritical, "the server refuses requests: "+cause,
+			"see the server's log; if it is starting or busy, try again")
 	case errors.Is(err, errNoReply), isTimeout(err):
-		c.add(checkConnection, driver.SeverityCritical, "no answer in time: "+cause,
-			"check that the server runs and is not stopped, and that no firewall is between"+hint)
+		c.add(checkConnection, driver.SeverityCritical, "timed out: "+cause,
+			"check that the server is running and that no firewall blocks it"+hint)
 	case errors.Is(err, io.EOF), strings.Contains(err.Error(), "connection reset"):
-		c.add(checkConnection, driver.SeverityCritical, "the server ends the connection at once: "+cause,
-			"check host and port, and what the log of the server says")
+		c.add(checkConnection, driver.SeverityCritical, "the server closes the connection immediately: "+cause,
+			"check host and port, and see the server's log")
 	default:
 		c.add(checkConnection, driver.SeverityCritical, "the server cannot be reached: "+cause,
 			"check that the server runs and that host and port are right"+hint)
 	}
 }
 
-const fixTLS = "set TLSConfig (rediss:// in a URL) exactly if the server's port is a tls-port, " +
-	"and trust the authority that has signed its certificate"
+const fixTLS = "set TLSConfig (rediss:// in a URL) if and only if the server's port is a tls-port, " +
+	"and trust the CA that signed its certificate"
 
 // mistakesTLS tries whether it would work with TLS where the client uses none,
 // or without, and adds a finding if so. Either mistake shows as a connection
@@ -381,577 +378,4 @@ func (c *check) address(ctx context.Context) string {
 		}
 	}
 	return ""
-}
-
-// config asks for a setting. It returns false if it may not, or if there is no
-// such setting.
-func (c *check) config(ctx context.Context, name string) (string, bool) {
-	if c.noConfig {
-		return "", false
-	}
-	reply, err := c.ask(ctx, "config", "get", name)
-	if err != nil {
-		c.noConfig = true
-		return "", false
-	}
-	switch r := reply.(type) {
-	case map[any]any:
-		v, ok := r[name].(string)
-		return v, ok
-	case []any:
-		if len(r) == 2 {
-			v, ok := r[1].(string)
-			return v, ok
-		}
-	}
-	return "", false
-}
-
-// number returns a number of INFO.
-func (c *check) number(name string) (int64, bool) {
-	n, err := strconv.ParseInt(c.info[name], 10, 64)
-	return n, err == nil
-}
-
-const hidden = "INFO and CONFIG GET are refused"
-
-func (c *check) version() {
-	v, product := c.info["redis_version"], "Redis"
-	if own := c.info["valkey_version"]; own != "" {
-		product, v = "Valkey", own
-	}
-	switch {
-	case v == "" && c.told:
-		c.add(checkVersion, driver.SeverityUnknown, "the server does not say its version", "")
-	case v == "":
-		c.add(checkVersion, driver.SeverityUnknown, "the version cannot be found out: INFO is refused", "ACL SETUSER "+c.user()+" +info")
-	case product == "Redis" && older(v, oldest):
-		c.add(checkVersion, driver.SeverityCritical, fmt.Sprintf("Redis %s, must be %s or later", v, oldest),
-			"update the server to Redis "+oldest+" or later, or to Valkey")
-	default:
-		c.ok(checkVersion, "%s %s", product, v)
-	}
-}
-
-// role returns false for a replica, of which nothing else matters.
-func (c *check) role() bool {
-	switch c.info["role"] {
-	case "":
-		c.add(checkRole, driver.SeverityUnknown, "whether it is a primary cannot be found out: INFO is refused",
-			"ACL SETUSER "+c.user()+" +info")
-	case "slave":
-		primary := net.JoinHostPort(c.info["master_host"], c.info["master_port"])
-		detail := "a replica of " + primary + ": locks cannot be taken here"
-		if c.info["slave_read_only"] == "0" {
-			detail = "a replica of " + primary + " that takes writes: it would grant locks that others do not see, and forget them"
-		}
-		c.add(checkRole, driver.SeverityCritical, detail,
-			"use the address of the primary, "+primary+", or let Sentinel name it (redis.NewFailoverClient, redis+sentinel:// in a URL)")
-		return false
-	default:
-		c.ok(checkRole, "a primary")
-	}
-	return true
-}
-
-func (c *check) eviction(ctx context.Context) {
-	policy := c.info["maxmemory_policy"]
-	if policy == "" {
-		policy, _ = c.config(ctx, "maxmemory-policy")
-	}
-	limit, known := c.number("maxmemory")
-	if text, ok := "", false; !known {
-		if text, ok = c.config(ctx, "maxmemory"); ok {
-			n, err := strconv.ParseInt(text, 10, 64)
-			limit, known = n, err == nil
-		}
-	}
-	c.add(evictionFinding(policy, limit, known))
-}
-
-// evictionFinding is what a policy means for locks, as arguments of add.
-func evictionFinding(policy string, limit int64, known bool) (name string, severity driver.Severity, detail, fix string) {
-	const remedy = "CONFIG SET maxmemory-policy noeviction, and maxmemory-policy noeviction in redis.conf; " +
-		"if a cache shares the server and needs eviction, give locks a server of their own"
-	var why string
-	switch {
-	case policy == "":
-		return checkEviction, driver.SeverityUnknown, "whether the server evicts locks cannot be found out: " + hidden,
-			"see to it that maxmemory-policy is noeviction in the settings of whoever runs the server, or allow INFO"
-	case policy == "noeviction":
-		return checkEviction, driver.SeverityOK, "maxmemory-policy is noeviction", ""
-	case strings.HasPrefix(policy, "volatile"):
-		why = "maxmemory-policy is " + policy + ", and all locks have a time to live: "
-	default:
-		why = "maxmemory-policy is " + policy + ": "
-	}
-	if known && limit == 0 {
-		return checkEviction, driver.SeverityWarning, why + "nothing is evicted only because maxmemory is 0", remedy
-	}
-	size := "used up"
-	if known {
-		size = "full (" + bytesText(limit) + ")"
-	}
-	return checkEviction, driver.SeverityCritical, why + "when memory is " + size + ", locks that are held are deleted", remedy
-}
-
-func (c *check) memory() {
-	used, known := c.number("used_memory")
-	limit, limited := c.number("maxmemory")
-	if !known || !limited {
-		c.add(checkMemory, driver.SeverityUnknown, "the use of memory cannot be found out: INFO is refused or does not say", "")
-		return
-	}
-	share := float64(used) / float64(limit)
-	detail := fmt.Sprintf("%s of %s are used (%.0f %%)", bytesText(used), bytesText(limit), 100*share)
-	const fix = "raise maxmemory (CONFIG SET maxmemory, and redis.conf), or find out what fills the server (redis-cli --bigkeys)"
-	switch {
-	case limit == 0:
-		c.ok(checkMemory, "%s are used, maxmemory is 0", bytesText(used))
-	case share >= 1:
-		c.add(checkMemory, driver.SeverityCritical, detail+": no new lock can be had, those that are held can be renewed", fix)
-	case share >= memoryTight:
-		c.add(checkMemory, driver.SeverityWarning, detail+": when all are used, no new lock can be had", fix)
-	default:
-		c.ok(checkMemory, "%s", detail)
-	}
-}
-
-func (c *check) persistence(ctx context.Context) {
-	if !c.told || c.info["aof_enabled"] == "" {
-		c.add(checkPersistence, driver.SeverityUnknown, "what a restart forgets cannot be found out: INFO is refused or does not say", "")
-		return
-	}
-	const keep = "CONFIG SET appendonly yes, and appendonly yes in redis.conf"
-	points, pointsKnown := c.config(ctx, "save")
-	if c.info["aof_enabled"] != "0" {
-		c.appendOnly(ctx)
-	} else if pointsKnown && points == "" {
-		c.add(checkPersistence, driver.SeverityWarning,
-			"nothing is kept on disk: a restart forgets all locks, and grants them again while their holders still work", keep)
-	} else {
-		c.add(checkPersistence, driver.SeverityWarning,
-			"AOF is off: a crash forgets the locks since the last snapshot (RDB), and grants them again while their holders still work", keep)
-	}
-	if c.info["aof_last_write_status"] == "err" {
-		c.add(checkPersistence, driver.SeverityCritical, "the last write to the AOF failed: the server refuses all locks (MISCONF)",
-			"make room on the disk of the server, and see its log")
-	}
-	if c.info["rdb_last_bgsave_status"] != "err" || pointsKnown && points == "" {
-		return
-	}
-	severity, effect := driver.SeverityCritical, "the server refuses all locks (MISCONF)"
-	switch stop, ok := c.config(ctx, "stop-writes-on-bgsave-error"); {
-	case !ok:
-		effect = "unless stop-writes-on-bgsave-error is no, " + effect
-	case stop == "no":
-		severity, effect = driver.SeverityWarning, "a restart forgets all locks since the last good one"
-	}
-	c.add(checkPersistence, severity, "the last snapshot (RDB) failed: "+effect,
-		"see the server's log, mend the cause (often a full disk, or its rights on dir), then BGSAVE")
-}
-
-func (c *check) appendOnly(ctx context.Context) {
-	sync, ok := c.config(ctx, "appendfsync")
-	switch {
-	case !ok:
-		c.add(checkPersistence, driver.SeverityUnknown,
-			"AOF is on; how much a crash of the machine forgets cannot be found out: CONFIG GET is refused", "")
-	case sync == "always":
-		c.ok(checkPersistence, "AOF is on and written before each answer (appendfsync always)")
-	case sync == "everysec":
-		c.ok(checkPersistence, "AOF is on, with appendfsync everysec: a restart forgets nothing, "+
-			"a crash of the whole machine the last one or two seconds")
-	default:
-		c.add(checkPersistence, driver.SeverityWarning,
-			"AOF is on, with appendfsync "+sync+": a crash of the machine forgets locks of the last half minute or so",
-			"CONFIG SET appendfsync everysec (or always), and the same in redis.conf")
-	}
-}
-
-// follower is a replica as its primary sees it.
-type follower struct {
-	addr   string
-	online bool
-}
-
-// listed returns the replicas.
-func (c *check) listed() []follower {
-	var list []follower
-	for i := 0; ; i++ {
-		line, ok := c.info["slave"+strconv.Itoa(i)]
-		if !ok {
-			return list
-		}
-		field := map[string]string{}
-		for f := range strings.SplitSeq(line, ",") {
-			name, value, _ := strings.Cut(f, "=")
-			field[name] = value
-		}
-		list = append(list, follower{net.JoinHostPort(field["ip"], field["port"]), field["state"] == "online"})
-	}
-}
-
-func (c *check) replicas(ctx context.Context) {
-	text, known := c.info["connected_slaves"]
-	if !known {
-		c.add(checkReplicas, driver.SeverityUnknown, "whether there are replicas cannot be found out: INFO is refused or does not say", "")
-		return
-	}
-	online := 0
-	for _, f := range c.listed() {
-		if f.online {
-			online++
-		}
-	}
-	if n, err := strconv.Atoi(text); err == nil && len(c.listed()) == 0 {
-		online = n // it does not list them
-	}
-	least := 0
-	if text, ok := c.config(ctx, "min-replicas-to-write"); ok {
-		least, _ = strconv.Atoi(text)
-	}
-	good, counted := c.number("min_slaves_good_slaves")
-	switch wanted := c.opts.Replicas; {
-	case counted && int(good) < least:
-		c.add(checkReplicas, driver.SeverityCritical,
-			fmt.Sprintf("%d replicas are in step, and min-replicas-to-write is %d: the server refuses all locks (NOREPLICAS)", good, least),
-			fmt.Sprintf("connect more replicas, or CONFIG SET min-replicas-to-write %d", good))
-	case wanted > online:
-		c.add(checkReplicas, driver.SeverityCritical,
-			fmt.Sprintf("%d replicas are connected, and Options.Replicas is %d: no lock can be had", online, wanted),
-			fmt.Sprintf("connect more replicas, or set Options.Replicas (replicas= in a URL) to %d", online))
-	case wanted > 0:
-		c.ok(checkReplicas, "%d replicas are connected, and %d must acknowledge each lock", online, wanted)
-	case online > 0:
-		fix := "set Options.Replicas (replicas= in a URL) to 1 or more"
-		if least == 0 {
-			fix += "; CONFIG SET min-replicas-to-write 1 and min-replicas-max-lag 10, and the same in redis.conf, " +
-				"so that a primary that is cut off stops granting"
-		}
-		c.add(checkReplicas, driver.SeverityWarning,
-			fmt.Sprintf("%d replicas are connected, and no lock waits for them (Options.Replicas is 0): "+
-				"a failover forgets the last locks, and grants them again while their holders still work", online), fix)
-	default:
-		c.ok(checkReplicas, "none are connected, and none are asked for")
-	}
-}
-
-// rights tries all commands of the scripts. It returns false if they cannot be
-// run at all.
-func (c *check) rights(ctx context.Context) bool {
-	if c.tag == "" {
-		c.add(checkRights, driver.SeverityUnknown, "no key was found that this node serves", "")
-		return false
-	}
-	ctx, cancel := context.WithTimeout(ctx, askPatience)
-	defer cancel()
-	refused, err := probe(ctx, c.calls, c.opts.Prefix, c.tag, c.quorum)
-	if err == nil && c.opts.Replicas > 0 {
-		if _, err := c.ask(ctx, "wait", 0, 1); err != nil {
-			refused = append(refused, "WAIT: "+reason(err))
-		}
-	}
-	switch {
-	case is(err, ProblemPermission):
-		c.add(checkRights, driver.SeverityCritical, "user "+c.userName(ctx)+" may not run the scripts: "+reason(err), c.aclFix())
-		return false
-	case err != nil:
-		c.failed(err)
-		return false
-	case len(refused) > 0:
-		c.add(checkRights, driver.SeverityCritical,
-			"user "+c.userName(ctx)+" may not run all commands of the scripts: "+strings.Join(refused, "; "), c.aclFix())
-		return false
-	}
-	c.ok(checkRights, "user %s may run all commands of the scripts", c.userName(ctx))
-	return true
-}
-
-// channels tries whether news arrive.
-func (c *check) channels(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, askPatience)
-	defer cancel()
-	manager := "check-" + strconv.FormatUint(rand.Uint64(), 36)
-	up, heard, ended := make(chan struct{}, 1), make(chan struct{}, 1), make(chan error, 1)
-	go func() {
-		ended <- listen(ctx, nil, c.client, c.opts.Prefix, manager, func(e driver.Event) {
-			news := heard
-			if e.Kind == driver.EventUp {
-				news = up
-			}
-			select {
-			case news <- struct{}{}:
-			default:
-			}
-		})
-	}()
-	defer func() {
-		cancel()
-		<-ended
-	}()
-	const effect = ": waiters are not told of their turn, and look for themselves, up to a quarter of the liveness window late"
-	silent := func(err error) {
-		ended <- nil
-		fix := ""
-		if err = classify(err); is(err, ProblemPermission) {
-			fix = c.aclFix()
-		}
-		c.add(checkChannels, driver.SeverityWarning, "the subscription fails ("+reason(err)+")"+effect, fix)
-	}
-	select {
-	case <-up:
-	case err := <-ended:
-		silent(err)
-		return
-	}
-	began := time.Now()
-	message := "w 0 0 0 x1 1 a" + recordKey(c.opts.Prefix, "check")
-	if _, err := c.ask(ctx, "publish", channel(c.opts.Prefix, manager), message); err != nil {
-		c.add(checkChannels, driver.SeverityWarning, "nothing can be published ("+reason(err)+")"+effect, c.aclFix())
-		return
-	}
-	select {
-	case <-heard:
-		c.ok(checkChannels, "a message arrives within %v", short(time.Since(began)))
-	case err := <-ended:
-		if ctx.Err() != nil {
-			err = errors.New("a message did not arrive in time")
-		}
-		silent(err)
-	}
-}
-
-// cluster looks at the state of the cluster as this node sees it. It returns
-// false if the client cannot reach all of it.
-func (c *check) cluster(ctx context.Context) bool {
-	if c.info["cluster_enabled"] == "0" || !c.nodes && c.info["cluster_enabled"] == "" {
-		return true
-	}
-	reply, err := c.ask(ctx, "cluster", "info")
-	if err != nil {
-		c.add(checkCluster, driver.SeverityUnknown, "the state of the cluster cannot be found out: "+reason(err),
-			"ACL SETUSER "+c.user()+" +cluster|info")
-		return c.nodes
-	}
-	state := parseInfo(reply)
-	if !c.nodes {
-		severity := driver.SeverityCritical
-		if state["cluster_size"] == "1" {
-			severity = driver.SeverityWarning // all slots are here, for now
-		}
-		c.add(checkCluster, severity, "the server is one of a cluster with "+state["cluster_size"]+
-			" primaries, and the client does not know: locks that others serve are refused (MOVED)",
-			"use redis.NewClusterClient, or redis+cluster:// in a URL")
-		return severity != driver.SeverityCritical
-	}
-	served := state["cluster_slots_ok"]
-	full, ok := c.config(ctx, "cluster-require-full-coverage")
-	effect := ""
-	switch {
-	case !ok:
-	case full == "yes":
-		effect = "; while one is not, all locks stop (cluster-require-full-coverage yes)"
-	default:
-		effect = "; while one is not, only its locks stop (cluster-require-full-coverage no)"
-	}
-	all := strconv.Itoa(slots)
-	detail := fmt.Sprintf("cluster_state is %s, and %s of %s slots are served%s", state["cluster_state"], served, all, effect)
-	if state["cluster_state"] != "ok" || served != all {
-		c.add(checkCluster, driver.SeverityCritical, detail,
-			"bring back the primaries that are missing, or give their slots to others (redis-cli --cluster check, then --cluster fix)")
-		return true
-	}
-	c.ok(checkCluster, "%s", detail)
-	return true
-}
-
-// followers looks at the replicas, which a failover makes primaries.
-func (c *check) followers(ctx context.Context) {
-	single, ok := asSingle(c.client)
-	if !ok {
-		return
-	}
-	list := c.listed()
-	checks := make([]*check, len(list))
-	var wg sync.WaitGroup
-	for i, f := range list {
-		client := beside(single, f.addr)
-		checks[i] = newCheck(client, f.addr, c.opts)
-		wg.Go(func() {
-			defer client.Close()
-			checks[i].follower(ctx)
-		})
-	}
-	wg.Wait()
-	for _, f := range checks {
-		c.findings = append(c.findings, f.findings...)
-		c.clocks = append(c.clocks, f.clocks...)
-	}
-}
-
-func (c *check) follower(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, replicaPatience)
-	defer cancel()
-	r, err := readClock(ctx, c)
-	if err != nil {
-		c.add(checkReplicas, driver.SeverityUnknown, "this replica cannot be looked at from here: "+reason(classify(err)), "")
-		return
-	}
-	c.clocks = append(c.clocks, r)
-	if c.info, err = c.calls.info(ctx); err != nil {
-		return
-	}
-	policy := c.info["maxmemory_policy"]
-	if policy == "" || policy == "noeviction" {
-		return
-	}
-	limit, known := c.number("maxmemory")
-	name, severity, detail, fix := evictionFinding(policy, limit, known)
-	c.add(name, min(severity, driver.SeverityWarning), "after a failover to this replica: "+detail, fix)
-}
-
-// beside returns a client like another one, for another server.
-func beside(client *redis.Client, addr string) *redis.Client {
-	o := *client.Options()
-	if isFailover(client) {
-		o.Dialer = nil // it leads to the primary
-	}
-	o.Addr, o.NodeAddress = addr, ""
-	o.PoolSize, o.MinIdleConns, o.MaxIdleConns, o.MaxActiveConns, o.MaxConcurrentDials = 2, 0, 0, 0, 0
-	o.DialTimeout, o.ReadTimeout, o.WriteTimeout, o.DialerRetries = replicaPatience, replicaPatience, replicaPatience, 1
-	o.Limiter, o.PushNotificationProcessor = nil, nil
-	o.MaintNotificationsConfig = &maintnotifications.Config{Mode: maintnotifications.ModeDisabled}
-	return redis.NewClient(&o)
-}
-
-// clockReading is by how much the clock of a server is ahead of this machine's.
-type clockReading struct {
-	server         string
-	offset, within time.Duration
-}
-
-// readClock asks for the time until an answer is quick.
-func readClock(ctx context.Context, c *check) (clockReading, error) {
-	best := clockReading{server: c.server, within: math.MaxInt64}
-	for range 3 {
-		began := time.Now()
-		reply, err := c.ask(ctx, "time")
-		took := time.Since(began)
-		if err != nil {
-			return best, err
-		}
-		f := fields{list: asList(reply)}
-		if seconds, micros := f.int(), f.int(); f.err != nil {
-			return best, f.err
-		} else if took/2 < best.within {
-			best.offset = time.Unix(seconds, micros*1000).Sub(began.Add(took / 2).Round(0))
-			best.within = took / 2
-		}
-	}
-	return best, nil
-}
-
-// compareClocks says how far the clocks of servers are apart. Each lock ends by
-// the clock of the server that has it; after a failover that is another one.
-func compareClocks(server string, clocks []clockReading) []driver.Finding {
-	if len(clocks) < 2 {
-		return nil
-	}
-	compare := func(a, b clockReading) int { return int(a.offset - b.offset) }
-	last, first := slices.MinFunc(clocks, compare), slices.MaxFunc(clocks, compare)
-	apart, within := first.offset-last.offset, first.within+last.within
-	f := driver.Finding{
-		Check: checkClock, Server: server,
-		Detail: fmt.Sprintf("the clocks of the %d servers are at most %v apart, give or take %v", len(clocks), short(apart), short(within)),
-	}
-	if apart-within > clockTolerance {
-		f.Severity = driver.SeverityWarning
-		f.Detail = fmt.Sprintf("the clock of %s is %v ahead of that of %s, give or take %v: "+
-			"after a failover or a move between them locks end that much too early or too late",
-			first.server, short(apart), last.server, short(within))
-		f.Fix = "run chrony or another NTP service on both, and see that it is in step (chronyc tracking)"
-	}
-	return []driver.Finding{f}
-}
-
-func ahead(d time.Duration) string {
-	if d < 0 {
-		return short(-d).String() + " behind"
-	}
-	return short(d).String() + " ahead of"
-}
-
-// short rounds to three digits or so.
-func short(d time.Duration) time.Duration {
-	for unit := time.Duration(1); unit < time.Minute; unit *= 10 {
-		if d.Abs() < 1000*unit {
-			return d.Round(unit)
-		}
-	}
-	return d.Round(time.Second)
-}
-
-func bytesText(n int64) string {
-	f, unit := float64(n), "B"
-	for _, u := range []string{"KiB", "MiB", "GiB", "TiB"} {
-		if f < 1024 {
-			break
-		}
-		f, unit = f/1024, u
-	}
-	return strconv.FormatFloat(f, 'g', 4, 64) + " " + unit
-}
-
-// user is the name that the client gives.
-func (c *check) user() string {
-	if single, ok := asSingle(c.client); ok && single.Options().Username != "" {
-		return single.Options().Username
-	}
-	return "default"
-}
-
-// userName is the name by which the server knows us.
-func (c *check) userName(ctx context.Context) string {
-	if reply, err := c.ask(ctx, "acl", "whoami"); err == nil {
-		return fmt.Sprint(reply)
-	}
-	return c.user()
-}
-
-// aclCommands are what a user needs who may do nothing else: the commands of the
-// scripts, those of this package and of the client, and what a check asks.
-var aclCommands = []string{
-	"eval", "evalsha", "time", "hget", "hmget", "hset", "hdel", "pexpire", "pttl",
-	"zadd", "zcard", "zrange", "zrangebyscore", "zrank", "zrem", "zremrangebyrank", "zscore",
-	"publish", "subscribe", "ping", "scan", "info", "config|get", "client|info", "acl|whoami",
-}
-
-// aclFix is a line that makes a user with the rights for all of this.
-func (c *check) aclFix() string {
-	commands := slices.Clone(aclCommands)
-	if c.opts.Replicas > 0 {
-		commands = append(commands, "wait")
-	}
-	if c.quorum {
-		commands = append(commands, "get", "set", "lastsave")
-	}
-	_, cluster := asCluster(c.client)
-	if cluster || c.nodes {
-		commands = append(commands, "command", "asking", "readonly", "cluster|info", "cluster|slots")
-	}
-	if single, ok := asSingle(c.client); ok && single.Options().DB != 0 {
-		commands = append(commands, "select")
-	}
-	prefix := globEscaper.Replace(c.opts.Prefix)
-	return "give locks a user of their own, on every server: ACL SETUSER dlm reset on >PASSWORD " +
-		aclWord("~"+prefix+"*") + " " + aclWord("&"+prefix+"!*") + " +" + strings.Join(commands, " +")
-}
-
-// aclWord is a word as redis-cli takes it.
-func aclWord(s string) string {
-	if strings.ContainsAny(s, " '\"\\") || strings.ContainsFunc(s, func(r rune) bool { return r < ' ' }) {
-		return strconv.Quote(s)
-	}
-	return s
 }

@@ -91,7 +91,7 @@ func (b *Backend) sendRenewals(c *call, batch []driver.Renewal) error {
 	}
 	answers, _ := reply.([]any)
 	if len(answers) != len(batch) {
-		return fmt.Errorf("redislock: strange reply: %v", reply)
+		return fmt.Errorf("redislock: unexpected reply: %v", reply)
 	}
 	for i := range batch {
 		batch[i].Err = renewed(&batch[i].Lease, answers[i])
@@ -147,5 +147,5 @@ func renewed(l *driver.Lease, answer any) error {
 	case string:
 		return classify(nestedError(a))
 	}
-	return fmt.Errorf("redislock: strange reply: %v", answer)
+	return fmt.Errorf("redislock: unexpected reply: %v", answer)
 }

@@ -128,7 +128,7 @@ func receive(ctx context.Context, sub *redis.PubSub, prefix, name string, handle
 func parseEvent(prefix, text string) (driver.Event, error) {
 	f := strings.SplitN(text, " ", 7)
 	if len(f) != 7 {
-		return driver.Event{}, fmt.Errorf("redislock: strange message %q", text)
+		return driver.Event{}, fmt.Errorf("redislock: unexpected message %q", text)
 	}
 	ticket, err1 := strconv.ParseInt(f[1], 10, 64)
 	token, err2 := strconv.ParseInt(f[2], 10, 64)
@@ -136,14 +136,14 @@ func parseEvent(prefix, text string) (driver.Event, error) {
 	mode, _, err4 := parseKind(f[4])
 	n, err5 := strconv.Atoi(f[5])
 	if err := errors.Join(err1, err2, err3, err4, err5); err != nil {
-		return driver.Event{}, fmt.Errorf("redislock: strange message %q: %w", text, err)
+		return driver.Event{}, fmt.Errorf("redislock: unexpected message %q: %w", text, err)
 	}
 	if n < 0 || n > len(f[6]) {
-		return driver.Event{}, fmt.Errorf("redislock: strange message %q", text)
+		return driver.Event{}, fmt.Errorf("redislock: unexpected message %q", text)
 	}
 	key, ok := lockKey(prefix, f[6][n:])
 	if !ok {
-		return driver.Event{}, fmt.Errorf("redislock: strange message %q", text)
+		return driver.Event{}, fmt.Errorf("redislock: unexpected message %q", text)
 	}
 	lease := driver.Lease{Key: key, Owner: f[6][:n], Token: token, TTL: time.Duration(ttl) * time.Microsecond, Mode: mode}
 	switch f[0] {
@@ -155,5 +155,5 @@ func parseEvent(prefix, text string) (driver.Event, error) {
 		lost := &driver.LostError{Key: key, Token: token, Reason: driver.ReasonGone}
 		return driver.Event{Kind: driver.EventLost, Lease: driver.Lease{Key: key, Owner: lease.Owner}, Err: lost}, nil
 	}
-	return driver.Event{}, fmt.Errorf("redislock: strange message %q", text)
+	return driver.Event{}, fmt.Errorf("redislock: unexpected message %q", text)
 }

@@ -197,7 +197,7 @@ func (c *call) settle(err error) {
 	}
 	answers, _ := c.reply.([]any)
 	if len(answers) < c.place {
-		c.err = fmt.Errorf("redislock: strange reply: %v", c.reply)
+		c.err = fmt.Errorf("redislock: unexpected reply: %v", c.reply)
 		return
 	}
 	c.reply = answers[c.place-1]

@@ -116,7 +116,7 @@ func (q *Quorum) extendOn(ctx context.Context, n *node, leases []driver.Lease, r
 		return nil, err
 	}
 	if list := asList(reply); len(list) != len(leases) {
-		return nil, fmt.Errorf("redislock: strange reply: %v", reply)
+		return nil, fmt.Errorf("redislock: unexpected reply: %v", reply)
 	}
 	return reply, nil
 }

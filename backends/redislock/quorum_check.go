@@ -105,7 +105,7 @@ func (q *Quorum) votes(checks []*check, marks []nodeMark, bad int) []driver.Find
 		if m.silent > 0 {
 			findings = append(findings, driver.Finding{
 				Check: checkQuorum, Severity: driver.SeverityWarning, Server: checks[i].server,
-				Detail: fmt.Sprintf("has come without its data, and does not vote for another %v", short(m.silent)),
+				Detail: fmt.Sprintf("lost its data and does not vote for another %v", short(m.silent)),
 				Fix:    "wait; a node with appendonly yes keeps its data over a restart",
 			})
 		}
@@ -113,7 +113,7 @@ func (q *Quorum) votes(checks []*check, marks []nodeMark, bad int) []driver.Find
 	good := len(q.nodes) - bad
 	f := driver.Finding{
 		Check:  checkQuorum,
-		Detail: fmt.Sprintf("%d of %d nodes can vote, and it takes %d", good, len(q.nodes), q.majority),
+		Detail: fmt.Sprintf("%d of %d nodes can vote, and %d are needed", good, len(q.nodes), q.majority),
 	}
 	switch {
 	case good < q.majority:

@@ -275,7 +275,7 @@ func acquired(req *driver.Request, reply any) (driver.Lease, error) {
 			return driver.Lease{}, otherKind(req.Key)
 		}
 	}
-	return driver.Lease{}, fmt.Errorf("redislock: strange reply: %v", reply)
+	return driver.Lease{}, fmt.Errorf("redislock: unexpected reply: %v", reply)
 }
 
 func otherKind(key string) error {
@@ -297,7 +297,7 @@ func (b *Backend) Downgrade(ctx context.Context, lease driver.Lease) error {
 	}
 	switch answer, ok := reply.(int64); {
 	case !ok:
-		return fmt.Errorf("redislock: strange reply: %v", reply)
+		return fmt.Errorf("redislock: unexpected reply: %v", reply)
 	case answer == 3:
 		return invalidf("key %q is a semaphore and cannot be downgraded", lease.Key)
 	default:
@@ -335,7 +335,7 @@ func (b *Backend) release(ctx context.Context, lease driver.Lease) error {
 	}
 	answer, ok := reply.(int64)
 	if !ok {
-		return fmt.Errorf("redislock: strange reply: %v", reply)
+		return fmt.Errorf("redislock: unexpected reply: %v", reply)
 	}
 	return gone(&lease, answer)
 }

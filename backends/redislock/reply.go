@@ -25,7 +25,7 @@ func (f *fields) next() any {
 
 func (f *fields) fail(format string, args ...any) {
 	if f.err == nil {
-		f.err = fmt.Errorf("redislock: strange reply: "+format, args...)
+		f.err = fmt.Errorf("redislock: unexpected reply: "+format, args...)
 	}
 }
 
@@ -36,11 +36,11 @@ func (f *fields) int() int64 {
 	case string:
 		n, err := strconv.ParseInt(v, 10, 64)
 		if err != nil {
-			f.fail("%q is no number", v)
+			f.fail("%q is not a number", v)
 		}
 		return n
 	default:
-		f.fail("%v is no number", v)
+		f.fail("%v is not a number", v)
 		return 0
 	}
 }
@@ -50,7 +50,7 @@ func (f *fields) micros() time.Duration { return time.Duration(f.int()) * time.M
 func (f *fields) string() string {
 	v, ok := f.next().(string)
 	if !ok {
-		f.fail("no text")
+		f.fail("not a string")
 	}
 	return v
 }
@@ -58,7 +58,7 @@ func (f *fields) string() string {
 func (f *fields) array() []any {
 	v, ok := f.next().([]any)
 	if !ok {
-		f.fail("no list")
+		f.fail("not a list")
 	}
 	return v
 }

@@ -58,7 +58,7 @@ func oneSlot(reqs []driver.Request) bool {
 func acquiredAll(reqs []driver.Request, reply any) ([]driver.Lease, error) {
 	list, ok := reply.([]any)
 	if !ok {
-		return nil, fmt.Errorf("redislock: strange reply: %v", reply)
+		return nil, fmt.Errorf("redislock: unexpected reply: %v", reply)
 	}
 	f := fields{list: list}
 	status := f.int()

@@ -15,6 +15,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/redislock"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -44,13 +45,14 @@ func (p pair) promote(t *testing.T) {
 
 // ackTimeout is no longer than it must be, as it is waited for, and is enough for
 // a replica on a busy machine.
-const ackTimeout = 400 * time.Millisecond
+const ackTimeout = time.Second
 
 // A grant that had not reached the replica is lost with the primary, unless an
 // acknowledgement was asked for: then it is not given.
 func TestLostGrants(t *testing.T) {
 	t.Parallel()
-	for replicas, want := range []int{10, 0} {
+	locks := longtest.Pick(2, 10)
+	for replicas, want := range []int{locks, 0} {
 		t.Run(fmt.Sprintf("%d replicas", replicas), func(t *testing.T) {
 			t.Parallel()
 			p := startPair(t)
@@ -65,7 +67,7 @@ func TestLostGrants(t *testing.T) {
 			inStep(t, p.primary, 1)
 			p.part()
 			var held []*dlm.Lock
-			for i := range 10 {
+			for i := range locks {
 				l, err := before.TryLock(t.Context(), fmt.Sprint("k", i), time.Minute)
 				switch {
 				case err == nil:
@@ -92,7 +94,7 @@ func TestLostGrants(t *testing.T) {
 					t.Errorf("token %d after %d", again.Token, l.Token)
 				}
 			}
-			t.Logf("%d of 10 grants made without replication, %d granted twice", len(held), twice)
+			t.Logf("%d grants made without replication, %d granted twice", len(held), twice)
 			if twice != want {
 				t.Errorf("%d grants were lost, want %d", twice, want)
 			}

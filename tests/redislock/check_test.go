@@ -159,7 +159,7 @@ func TestCheckPersistence(t *testing.T) {
 		want driver.Severity
 		text string
 	}{
-		{"none", nil, driver.SeverityWarning, "forgets all locks"},
+		{"none", nil, driver.SeverityWarning, "loses all locks"},
 		{"snapshots", []string{"--save", "3600 1"}, driver.SeverityWarning, "snapshot"},
 		{"always", []string{"--appendonly", "yes", "--appendfsync", "always"}, driver.SeverityOK, "always"},
 		{"everysec", []string{"--appendonly", "yes", "--appendfsync", "everysec"}, driver.SeverityOK, "one or two seconds"},
@@ -215,7 +215,7 @@ func TestCheckReplicas(t *testing.T) {
 	}
 	replica.Pause()
 	began := time.Now()
-	expectFinding(t, checked(t, open(), nil), "replicas", driver.SeverityUnknown, "cannot be looked at")
+	expectFinding(t, checked(t, open(), nil), "replicas", driver.SeverityUnknown, "cannot be checked")
 	if took := time.Since(began); took > 10*time.Second {
 		t.Errorf("took %v", took)
 	}
@@ -550,7 +550,7 @@ func TestCheckUnreachable(t *testing.T) {
 	t.Parallel()
 	s := servers.StartRedis(t, nil)
 	s.Pause()
-	expectFinding(t, checkedAt(t, s.Addr()), "connection", driver.SeverityCritical, "no answer")
+	expectFinding(t, checkedAt(t, s.Addr()), "connection", driver.SeverityCritical, "timed out")
 	// Contexts end it, whatever the client does with them.
 	client := redis.NewClient(&redis.Options{Addr: s.Addr(), ReadTimeout: time.Minute, DialTimeout: time.Minute})
 	b, err := redislock.New(client, nil)
@@ -564,7 +564,7 @@ func TestCheckUnreachable(t *testing.T) {
 	if err != nil {
 		t.Error(err)
 	}
-	expectFinding(t, findings, "connection", driver.SeverityCritical, "no answer")
+	expectFinding(t, findings, "connection", driver.SeverityCritical, "timed out")
 	ctx, stop := context.WithCancel(t.Context())
 	time.AfterFunc(50*time.Millisecond, stop)
 	if findings, err := b.Check(ctx); !errors.Is(err, context.Canceled) || findings != nil {
@@ -590,7 +590,7 @@ func TestCheckNotRedis(t *testing.T) {
 	t.Parallel()
 	s := httptest.NewServer(http.NotFoundHandler())
 	t.Cleanup(s.Close)
-	expectFinding(t, checkedAt(t, strings.TrimPrefix(s.URL, "http://")), "product", driver.SeverityCritical, "no Redis")
+	expectFinding(t, checkedAt(t, strings.TrimPrefix(s.URL, "http://")), "product", driver.SeverityCritical, "not Redis")
 }
 
 // fakeServer speaks the protocol and gives the answers of a function, "" for

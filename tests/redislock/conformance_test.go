@@ -54,9 +54,18 @@ const (
 	window = 2 * time.Second
 )
 
+// newClient returns a client with small buffers. The tests open thousands of
+// connections, and the race detector makes large allocations slow.
+func newClient(opts redis.Options) *redis.Client {
+	const size = 4096
+	opts.ReadBufferSize, opts.WriteBufferSize = size, size
+	opts.PipelineReadBufferSize, opts.PipelineWriteBufferSize = size, size
+	return redis.NewClient(&opts)
+}
+
 func single(s *servers.Redis) func(dialer) redis.UniversalClient {
 	return func(dial dialer) redis.UniversalClient {
-		return redis.NewClient(&redis.Options{Addr: s.Addr(), Dialer: dial})
+		return newClient(redis.Options{Addr: s.Addr(), Dialer: dial})
 	}
 }
 

@@ -372,7 +372,7 @@ func TestQueueOutlastsTickets(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer b.Close()
-	if _, err := b.Acquire(t.Context(), request("k", "a", time.Second)); err != nil {
+	if _, err := b.Acquire(t.Context(), request("k", "a", time.Minute)); err != nil {
 		t.Fatal(err)
 	}
 	wait := request("k", "b", time.Second)

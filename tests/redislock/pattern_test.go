@@ -4,6 +4,8 @@ import (
 	"context"
 	"testing"
 
+	"github.com/redis/go-redis/v9"
+
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/redislock"
 	"github.com/go-dlm/dlm/driver/drivertest"
@@ -26,7 +28,7 @@ func TestPatternsQuorum(t *testing.T) {
 }
 
 func BenchmarkPatterns(b *testing.B) {
-	client := single(servers.StartRedis(b, nil))(nil)
+	client := redis.NewClient(&redis.Options{Addr: servers.StartRedis(b, nil).Addr()})
 	b.Cleanup(func() { client.Close() })
 	patterntest.Bench(b, &patterntest.Config{Open: func(tb testing.TB) func(*dlm.LockConfig) dlm.OptionsManager {
 		return func(cfg *dlm.LockConfig) dlm.OptionsManager {

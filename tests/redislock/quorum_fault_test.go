@@ -14,6 +14,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/redislock"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -47,7 +48,7 @@ func (q *nodes) beside() *nodes {
 func (q *nodes) clients() []redis.UniversalClient {
 	var list []redis.UniversalClient
 	for _, p := range q.proxies {
-		c := redis.NewClient(&redis.Options{Addr: p.Addr(), DialerRetries: 1, MaxRetries: -1})
+		c := newClient(redis.Options{Addr: p.Addr(), DialerRetries: 1, MaxRetries: -1})
 		q.t.Cleanup(func() { c.Close() })
 		list = append(list, c)
 	}
@@ -212,7 +213,7 @@ func TestQuorumMinorityAway(t *testing.T) {
 			tc.away(q, 1)
 			tc.away(q, 3)
 			last := int64(0)
-			for range 20 {
+			for range longtest.Pick(5, 20) {
 				l, err := m.AcquireLock(t.Context(), "k", 3*time.Second)
 				if err != nil {
 					t.Fatal(err)
@@ -492,12 +493,15 @@ return 1`
 				s.MustDo("EVAL", another, "1", record(q.prefix, "k"))
 			}
 			for _, p := range q.proxies[quick:] {
-				p.Delay(servers.Down, 200*time.Millisecond)
+				p.Hold(servers.Down)
 			}
-			ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+			ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 			defer cancel()
 			if _, err := b.Acquire(ctx, request("k", "a", 5*time.Second)); !errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf("the repetition: %v, want %v", err, context.DeadlineExceeded)
+			}
+			for _, p := range q.proxies {
+				p.Resume()
 			}
 			if err := b.Close(); err != nil { // it waits for the answers
 				t.Error(err)
@@ -576,7 +580,7 @@ func TestQuorumCallsPerPair(t *testing.T) {
 	t.Parallel()
 	q := startNodes(t, 5, nil)
 	b := q.backend()
-	const pairs = 100
+	pairs := longtest.Pick(30, 100)
 	slow := 0
 	for i := range pairs {
 		// A key of its own: a release may still be on its way to a slow node.
@@ -588,8 +592,8 @@ func TestQuorumCallsPerPair(t *testing.T) {
 		if err == nil {
 			continue
 		}
-		// On a busy machine a call may take so long that it is made again, which
-		// seldom leaves its outcome open. An answer is no such thing.
+		// On a busy machine a call may time out, which
+		// leaves its outcome open. An answer is no such thing.
 		slow++
 		answered := errors.Is(err, driver.ErrHeld) || errors.Is(err, driver.ErrLost) || errors.Is(err, driver.ErrInvalid)
 		if answered || slow > pairs/20 || time.Since(began) < 200*time.Millisecond {

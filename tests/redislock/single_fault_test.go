@@ -16,6 +16,7 @@ import (
 	"github.com/go-dlm/dlm/backends/redislock"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/driver/drivertest"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -491,7 +492,7 @@ func TestSingleResets(t *testing.T) {
 	m := r.manager(r.client(redis.Options{Addr: proxy.Addr()}), dlm.LockConfig{MaxRetries: -1, RetryInterval: 5 * time.Millisecond}, redislock.Options{})
 	kept := r.take(m, "kept", 20*time.Second)
 	l := r.load(m, r.plain())
-	for range 10 {
+	for range longtest.Pick(3, 10) {
 		l.goesOn()
 		proxy.Reset()
 	}

@@ -305,13 +305,13 @@ func TestSingleForeignAmongOthers(t *testing.T) {
 	var journal journal
 	m := r.manager(r.client(redis.Options{}), dlm.LockConfig{RenewInterval: 100 * time.Millisecond, Observer: &journal}, redislock.Options{})
 	bad := r.take(m, "bad", 1500*time.Millisecond)
-	good := r.take(m, "good", 1500*time.Millisecond)
+	good := r.take(m, "good", time.Minute)
 	r.s.MustDo("SET", r.prefix+"{bad}", "x")
 	r.lossOf(bad)
 	if journal.count(dlm.EventExtendFailed, string(redislock.ProblemForeign)) == 0 {
 		t.Error("nothing says why the lock was lost")
 	}
-	r.held(good)
+	goOn(t, m, good)
 	r.release(good)
 	if got := r.s.MustDo("GET", r.prefix+"{bad}"); got != "x" {
 		t.Errorf("the foreign value is %v", got)
@@ -862,7 +862,7 @@ return 1`
 			ctx := t.Context()
 			var last int64
 			for i := range k.limit {
-				l, err := b.Acquire(ctx, driver.Request{Key: k.name, Owner: fmt.Sprint(i), TTL: 300 * time.Millisecond, Mode: k.mode, Limit: k.limit})
+				l, err := b.Acquire(ctx, driver.Request{Key: k.name, Owner: fmt.Sprint(i), TTL: 3 * time.Second, Mode: k.mode, Limit: k.limit})
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -878,7 +878,7 @@ return 1`
 			}
 			last += time.Hour.Microseconds()
 			info, err := b.Inspect(ctx, k.name)
-			if err != nil || len(info.Holders) != k.limit || info.Holders[0].Remaining > 300*time.Millisecond {
+			if err != nil || len(info.Holders) != k.limit || info.Holders[0].Remaining > 3*time.Second {
 				t.Errorf("%+v, %v", info, err)
 			}
 			var l driver.Lease

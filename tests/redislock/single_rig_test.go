@@ -61,7 +61,7 @@ func (r *rig) client(opts redis.Options) *redis.Client {
 	if opts.Addr == "" {
 		opts.Addr = r.s.Addr()
 	}
-	c := redis.NewClient(&opts)
+	c := newClient(opts)
 	r.Cleanup(func() { c.Close() })
 	return c
 }
@@ -191,7 +191,7 @@ func (r *rig) names() []string {
 func (r *rig) residue() []string {
 	r.Helper()
 	var left []string
-	b := r.backend(redislock.Options{})
+	b := backend(r.T, r.admin, redislock.Options{})
 	for _, name := range r.names() {
 		if strings.HasSuffix(name, "}:c") && r.admin.PTTL(r.Context(), name).Val() > 0 {
 			continue // cancelled request IDs, which expire

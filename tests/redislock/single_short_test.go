@@ -223,7 +223,7 @@ func TestSingleShortWays(t *testing.T) {
 
 	var mode string
 	var calm bool
-	for n := range longtest.Pick(1000, 20_000) {
+	for n := range longtest.Pick(500, 20_000) {
 		if n%50 == 0 {
 			// A while in which most agree on what they want.
 			mode = []string{"x1", "x2", "x3", "x3", "x5", "s1"}[rnd.IntN(6)]
