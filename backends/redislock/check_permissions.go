@@ -139,7 +139,7 @@ func (c *check) aclFix() string {
 		commands = append(commands, "select")
 	}
 	prefix := globEscaper.Replace(c.opts.Prefix)
-	return "give locks a user of their own, on every server: ACL SETUSER dlm reset on >PASSWORD " +
+	return "give locks a user of their own, on every server: ACL SETUSER dlm reset resetchannels on >PASSWORD " +
 		aclWord("~"+prefix+"*") + " " + aclWord("&"+prefix+"!*") + " +" + strings.Join(commands, " +")
 }
 

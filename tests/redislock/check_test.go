@@ -160,7 +160,7 @@ func TestCheckPersistence(t *testing.T) {
 		text string
 	}{
 		{"none", nil, driver.SeverityWarning, "loses all locks"},
-		{"snapshots", []string{"--save", "3600 1"}, driver.SeverityWarning, "snapshot"},
+		{"snapshots", []string{"--save", "3600", "1"}, driver.SeverityWarning, "snapshot"},
 		{"always", []string{"--appendonly", "yes", "--appendfsync", "always"}, driver.SeverityOK, "always"},
 		{"everysec", []string{"--appendonly", "yes", "--appendfsync", "everysec"}, driver.SeverityOK, "one or two seconds"},
 		{"no", []string{"--appendonly", "yes", "--appendfsync", "no"}, driver.SeverityWarning, "appendfsync everysec"},
@@ -175,7 +175,7 @@ func TestCheckPersistence(t *testing.T) {
 
 func TestCheckFailedSnapshot(t *testing.T) {
 	t.Parallel()
-	s := servers.StartRedis(t, &servers.RedisConfig{Args: []string{"--save", "3600 1"}})
+	s := servers.StartRedis(t, &servers.RedisConfig{Args: []string{"--save", "3600", "1"}})
 	// The snapshot cannot take the place of a folder.
 	if err := os.MkdirAll(filepath.Join(s.Dir(), "dump.rdb", "x"), 0o700); err != nil {
 		t.Fatal(err)
@@ -256,7 +256,7 @@ func TestCheckRights(t *testing.T) {
 		s.MustDo("SCRIPT", "FLUSH")
 		findings := checked(t, without(s, c.rights...), nil)
 		f := expectFinding(t, findings, c.check, c.severity, c.texts...)
-		if !strings.Contains(f.Fix, "ACL SETUSER dlm reset on >PASSWORD ~dlm:* &dlm:!* +eval ") {
+		if !strings.Contains(f.Fix, "ACL SETUSER dlm reset resetchannels on >PASSWORD ~dlm:* &dlm:!* +eval ") {
 			t.Errorf("%s: fix %q", c.name, f.Fix)
 		}
 	}

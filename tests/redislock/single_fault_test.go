@@ -62,7 +62,7 @@ func TestSingleGoesOn(t *testing.T) {
 			seen()
 			r.s.MustDo("CONFIG", "SET", "min-replicas-to-write", "0")
 		}},
-		{"a save that fails", servers.RedisConfig{Args: []string{"--save", "3600 1"}}, "MISCONF", func(r *rig, seen func()) {
+		{"a save that fails", servers.RedisConfig{Args: []string{"--save", "3600", "1"}}, "MISCONF", func(r *rig, seen func()) {
 			dump := filepath.Join(r.s.Dir(), "dump.rdb")
 			if err := os.Mkdir(dump, 0o700); err != nil {
 				r.Fatal(err)
