@@ -135,3 +135,14 @@ func TestWaiterReportsUnreachableAgent(t *testing.T) {
 		}
 	})
 }
+
+func TestLongestTTL(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		_, b := newFake(t)
+		const want = maxSession / 100 * 99
+		if left := time.Until(managedLock(t, b, nil, dlm.MaxTTL).Deadline()); left > want || left < want-time.Second {
+			t.Errorf("the deadline is %v away, want %v", left, want)
+		}
+	})
+}

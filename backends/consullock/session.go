@@ -60,10 +60,12 @@ func (s *session) age(now time.Time) time.Duration {
 // renewed for long may still live, but has little to give.
 func (s *session) usable(now time.Time) bool { return !s.ended && s.age(now) < s.class/2 }
 
-// lacks is how much of a TTL that begins at a moment the session is not sure to
-// last.
+// lacks returns the part of a TTL, counted from a moment, that the session is not
+// sure to last. Package dlm also subtracts a hundredth of the whole TTL for clock
+// drift. The part beyond maxSession is never timed, so its share is discounted here;
+// otherwise a TTL of 100 days would leave no lease at all.
 func (s *session) lacks(from time.Time, ttl time.Duration) time.Duration {
-	return max(ttl-(s.class-s.age(from)), 0)
+	return max(ttl-(s.class-s.age(from)), 0) - max(ttl-maxSession, 0)/100
 }
 
 // good says whether a session does for a lock with this TTL.
