@@ -19,21 +19,20 @@ import (
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
+// These tests run one after another: together their servers overload a small machine.
+
 func TestConformanceThree(t *testing.T) {
-	t.Parallel()
 	conformance(t, servers.StartConsulCluster(t, 3, nil), consullock.Options{})
 }
 
 // A token that cannot use the node dlm-locks acquires through the delay key.
 func TestConformanceLockDelay(t *testing.T) {
-	t.Parallel()
 	conformance(t, servers.StartConsulCluster(t, 1, nil), consullock.Options{LockDelay: time.Millisecond})
 }
 
 // The leader goes while locks are held and waited for: nobody loses anything.
 // One that is stopped comes back as a follower.
 func TestLeaderGoes(t *testing.T) {
-	t.Parallel()
 	for name, fault := range map[string]func(*servers.Consul){"killed": (*servers.Consul).Kill, "stopped": (*servers.Consul).Pause} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -71,7 +70,6 @@ func TestLeaderGoes(t *testing.T) {
 
 // A client that reaches one server of three, or none.
 func TestCutOff(t *testing.T) {
-	t.Parallel()
 	list := servers.StartConsulCluster(t, 3, nil)
 	for n := 1; n <= 3; n++ {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {

@@ -1,6 +1,8 @@
 package consullock_test
 
 import (
+	"path"
+	"regexp"
 	"testing"
 	"time"
 
@@ -16,10 +18,17 @@ import (
 // to twice as long.
 const unit = 2 * time.Second
 
+// awaitsExpiry matches the tests that wait for a dead client's session to expire.
+// Only they get short sessions, whose renewals time out on a busy machine.
+var awaitsExpiry = regexp.MustCompile(`Patterns|Dead(Waiter|Come)|Dies|Expired|FullTTL|Stolen|JumpTheQueue|ShorterReader|RecordIsGone`)
+
 // harness is the harness of servers that each client reaches through proxies of
 // its own.
 func harness(tb testing.TB, list []*servers.Consul, opts consullock.Options) *drivertest.Harness {
-	opts.Prefix, opts.MinSessionTTL, opts.WaiterTTL = newPrefix(), unit, unit
+	opts.Prefix, opts.WaiterTTL = newPrefix(), unit
+	if awaitsExpiry.MatchString(tb.Name()) {
+		opts.MinSessionTTL = unit
+	}
 	// Some cases give a first acquisition a quarter of the unit, session included.
 	return rig.Harness(tb, 3*time.Second, func(n *rig.Network) (driver.Backend, error) {
 		return consullock.Open(config(list, n), &opts)
@@ -27,7 +36,14 @@ func harness(tb testing.TB, list []*servers.Consul, opts consullock.Options) *dr
 }
 
 func conformance(t *testing.T, list []*servers.Consul, opts consullock.Options) {
-	drivertest.Run(t, func(t *testing.T) *drivertest.Harness { return harness(t, list, opts) })
+	drivertest.Run(t, func(t *testing.T) *drivertest.Harness {
+		h := harness(t, list, opts)
+		if path.Base(t.Name()) == "StormWithFaults" {
+			// It lasts about twenty units, and expects locks to be lost anyway.
+			h.Unit = longtest.Pick(time.Second, h.Unit)
+		}
+		return h
+	})
 }
 
 func TestConformanceSingle(t *testing.T) {

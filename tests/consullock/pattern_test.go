@@ -9,8 +9,8 @@ import (
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
+// The patterns use short TTLs, so they do not run while other tests start servers.
 func TestPatterns(t *testing.T) {
-	t.Parallel()
 	list := servers.StartConsulCluster(t, 1, nil)
 	patterntest.Run(t, patterntest.Over(func(tb testing.TB) *drivertest.Harness {
 		return harness(tb, list, consullock.Options{})
