@@ -41,6 +41,15 @@ func (d *memDisk) onWrite(hook func() error) { d.beforeWrite.Store(&hook) }
 
 func (d *memDisk) repair() { d.onWrite(func() error { return nil }) }
 
+func (d *memDisk) stall() (resume func()) {
+	resumed := make(chan struct{})
+	d.onWrite(func() error {
+		<-resumed
+		return nil
+	})
+	return sync.OnceFunc(func() { close(resumed) })
+}
+
 func (d *memDisk) StoreLogs(entries []*raft.Log) error {
 	if err := (*d.beforeWrite.Load())(); err != nil {
 		return err
@@ -211,6 +220,15 @@ func (c *testCluster) killAll() {
 		kills.Go(func() { c.kill(i) })
 	}
 	kills.Wait()
+}
+
+// failover kills the leader, waits for another, and restarts the first.
+func (c *testCluster) failover() {
+	c.tb.Helper()
+	leader, follower, _ := c.roles()
+	c.kill(leader)
+	waitReady(c.tb, c.node(follower))
+	waitReady(c.tb, c.start(leader))
 }
 
 func (c *testCluster) isolate(i int) {

@@ -12,41 +12,38 @@ import (
 	"github.com/go-dlm/dlm/patterntest"
 )
 
-func allowAnyTTL(cfg *Config) { cfg.MaxTTL = dlm.MaxTTL }
-
-func harnessOn(n *Node) *drivertest.Harness {
-	return &drivertest.Harness{Open: func(tb testing.TB) driver.Backend {
-		b, err := New(n, &Options{LivenessWindow: time.Second})
-		must(tb, err)
-		return b
-	}}
-}
-
 // followerHarness opens backends on a follower of three nodes.
-func followerHarness(tb testing.TB) *drivertest.Harness {
-	c := newCluster(tb, 3, allowAnyTTL)
-	c.policy = defaultCompaction
-	_, follower, _ := c.startAll().roles()
-	h := harnessOn(c.node(follower))
-	h.Freeze = func(testing.TB) func() {
-		c.isolate(follower)
-		return c.heal
+func followerHarness(tb testing.TB, heartbeatTimeout time.Duration) *drivertest.Harness {
+	c := newCluster(tb, 3, func(cfg *Config) { cfg.MaxTTL, cfg.HeartbeatTimeout = dlm.MaxTTL, heartbeatTimeout })
+	c.policy, c.direct = defaultCompaction, true
+	leader, follower, _ := c.startAll().roles()
+	return &drivertest.Harness{
+		Open: func(tb testing.TB) driver.Backend {
+			b, err := New(c.node(follower), &Options{LivenessWindow: time.Second})
+			must(tb, err)
+			return b
+		},
+		Freeze: func(testing.TB) func() { return c.disks[leader].stall() },
 	}
-	return h
 }
+
+// fakeTimeHarness has few heartbeats, which are the whole cost of waiting in fake time.
+func fakeTimeHarness(t *testing.T) *drivertest.Harness { return followerHarness(t, 5*time.Second) }
 
 func TestConformance(t *testing.T) {
-	drivertest.RunSynctest(t, func(t *testing.T) *drivertest.Harness { return followerHarness(t) })
+	drivertest.RunSynctest(t, fakeTimeHarness)
 }
 
 func TestOperations(t *testing.T) {
 	for seed := range uint64(longtest.Pick(2, 50)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				drivertest.Operations(t, seed, func(t *testing.T) *drivertest.Harness { return followerHarness(t) })
+				drivertest.Operations(t, seed, fakeTimeHarness)
 			})
 		})
 	}
 }
 
-func TestPatterns(t *testing.T) { patterntest.Run(t, patterntest.Over(followerHarness)) }
+func TestPatterns(t *testing.T) {
+	patterntest.Run(t, patterntest.Over(func(tb testing.TB) *drivertest.Harness { return followerHarness(tb, 0) }))
+}

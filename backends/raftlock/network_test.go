@@ -12,6 +12,8 @@ import (
 // memNetwork connects nodes by pipes, so that they can run under synctest. Its
 // addresses are only names. A route can be blocked or slow in one direction.
 type memNetwork struct {
+	direct bool // no faults, at half the cost
+
 	mu        sync.Mutex
 	listeners map[string]*memListener
 	blocked   map[route]chan struct{} // closed when the route heals
@@ -76,6 +78,9 @@ func (m *memNetwork) dial(ctx context.Context, from, to string) (net.Conn, error
 		return nil, errRefused
 	case <-ctx.Done():
 		return nil, ctx.Err()
+	}
+	if m.direct {
+		return serverSide, nil
 	}
 	client, clientSide := net.Pipe()
 	m.mu.Lock()

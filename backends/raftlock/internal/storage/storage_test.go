@@ -32,7 +32,9 @@ func open(t *testing.T, dir string) *Store {
 	return s
 }
 
-func payload(index, term uint64) []byte { return fmt.Appendf(nil, "<entry %d of term %d>", index, term) }
+func payload(index, term uint64) []byte {
+	return fmt.Appendf(nil, "<entry %d of term %d>", index, term)
+}
 
 func appendEntries(t *testing.T, s *Store, from, to, term uint64) {
 	t.Helper()
