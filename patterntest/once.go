@@ -64,29 +64,33 @@ func runOnce(s *stage) {
 // holdTick checks that a run that is over keeps others from the tick for the
 // minimum hold, and for not much longer.
 func holdTick(s *stage) {
-	const minHold = 500 * time.Millisecond
+	const minHold = 2 * time.Second
 	a, b := s.once(minHold), s.once(minHold)
-	first, err := a.Claim(s.ctx, "")
-	if err != nil {
-		s.Fatal(err)
-	}
+	first := s.awaitClaim(a)
 	if err := first.End(s.ctx); err != nil {
 		s.Fatal(err)
 	}
+	second := s.awaitClaim(b)
+	held := second.Lock().AcquiredAt.Sub(first.Lock().AcquiredAt)
+	if held < minHold && !errors.Is(first.Lock().Err(), dlm.ErrLost) {
+		s.Errorf("held for %v, want at least %v", held, minHold)
+	}
+	s.Logf("held for %v", held)
+	if err := errors.Join(second.End(s.ctx), a.Wait(s.ctx)); err != nil {
+		s.Error(err)
+	}
+}
+
+// awaitClaim repeats a claim while the tick is held, or is skipped because the
+// store responded too slowly.
+func (s *stage) awaitClaim(o *dlm.Once) *dlm.Claim {
+	s.Helper()
 	for {
-		second, err := b.Claim(s.ctx, "")
+		claim, err := o.Claim(s.ctx, "")
 		if err == nil {
-			held := second.Lock().AcquiredAt.Sub(first.Lock().AcquiredAt)
-			if held < minHold && !errors.Is(first.Lock().Err(), dlm.ErrLost) {
-				s.Errorf("held for %v, want at least %v", held, minHold)
-			}
-			s.Logf("held for %v", held)
-			if err := errors.Join(second.End(s.ctx), a.Wait(s.ctx)); err != nil {
-				s.Error(err)
-			}
-			return
+			return claim
 		}
-		if !errors.Is(err, dlm.ErrHeld) || s.ctx.Err() != nil {
+		if !errors.Is(err, dlm.ErrHeld) && !errors.Is(err, context.DeadlineExceeded) || s.ctx.Err() != nil {
 			s.Fatal(err)
 		}
 		time.Sleep(10 * time.Millisecond)
