@@ -8,7 +8,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"golang.org/x/time/rate"
+	"github.com/go-dlm/dlm/internal/policy"
 )
 
 type clientKey struct{}
@@ -39,7 +39,7 @@ func clientFault(id string) string {
 // client is what is known of one client. It is guarded by gate.mu.
 type client struct {
 	id      string
-	bucket  *rate.Limiter // nil if its rate is unlimited
+	bucket  policy.Bucket
 	held    int           // locks
 	waiting int           // acquisitions under way
 	idle    *list.Element // its place among those that have neither, or nil
@@ -58,7 +58,7 @@ type table struct {
 func (t *table) enter(id string, now time.Time) *client {
 	// Two for each that may come, so that the past wears off.
 	for range 2 {
-		if c := t.first(); c == nil || c.id == id || !full(c.bucket, now) {
+		if c := t.first(); c == nil || c.id == id || !c.bucket.Full(now) {
 			break
 		}
 		t.forget()
@@ -72,7 +72,7 @@ func (t *table) enter(id string, now time.Time) *client {
 		}
 		t.forget()
 	}
-	c := &client{id: id, bucket: newBucket(t.limits)}
+	c := &client{id: id, bucket: policy.NewBucket(t.limits.Rate, t.limits.Burst)}
 	t.clients[id] = c
 	t.settle(c)
 	return c
@@ -106,37 +106,4 @@ func (t *table) forget() {
 	c := t.first()
 	t.idle.Remove(c.idle)
 	delete(t.clients, c.id)
-}
-
-// newBucket returns a full bucket, or nil if the rate is unlimited.
-func newBucket(l Limits) *rate.Limiter {
-	if l.Rate == Unlimited {
-		return nil
-	}
-	return rate.NewLimiter(rate.Limit(l.Rate), l.Burst)
-}
-
-// full says whether a bucket is like a new one.
-func full(b *rate.Limiter, now time.Time) bool {
-	return b == nil || b.TokensAt(now) >= float64(b.Burst())
-}
-
-// lack is how long it takes until there is a token, zero if there is one. As in
-// package rate, less than a nanosecond is nothing.
-func lack(b *rate.Limiter, now time.Time) time.Duration {
-	if b == nil {
-		return 0
-	}
-	seconds := max(1-b.TokensAt(now), 0) / float64(b.Limit())
-	return time.Duration(min(seconds*float64(time.Second), float64(longestLack)))
-}
-
-// longestLack keeps very low rates within a Duration.
-const longestLack = 1000 * 24 * time.Hour
-
-// take takes the token that is there.
-func take(b *rate.Limiter, now time.Time) {
-	if b != nil {
-		b.AllowN(now, 1)
-	}
 }

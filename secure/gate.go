@@ -6,15 +6,12 @@ import (
 	"fmt"
 	"regexp"
 	"runtime"
-	"strings"
 	"sync"
 	"time"
-	"unicode/utf8"
 	"weak"
 
-	"golang.org/x/time/rate"
-
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/internal/policy"
 )
 
 // gate is what all wrappers have in common: the policy, and what is counted.
@@ -28,7 +25,7 @@ type gate struct {
 	// ends, so nothing of a lock, nor a context, may be used while it is held.
 	mu      sync.Mutex
 	table   table
-	bucket  *rate.Limiter // of all clients, or nil
+	bucket  policy.Bucket // of all clients
 	held    int           // of all clients
 	waiting int
 	// holds has the locks that were granted, also after they have ended, as long
@@ -37,15 +34,15 @@ type gate struct {
 }
 
 func newGate(m dlm.LockManager, p *Policy) (*gate, error) {
-	policy, pattern, err := p.withDefaults()
+	rules, pattern, err := p.withDefaults()
 	if err != nil {
 		return nil, err
 	}
 	return &gate{
-		policy: policy, pattern: pattern, m: m,
-		late:   fmt.Sprintf("not acquired within %v (Policy.MaxWait)", policy.MaxWait),
-		table:  table{max: policy.MaxClients, limits: policy.PerClient, clients: make(map[string]*client)},
-		bucket: newBucket(policy.Total),
+		policy: rules, pattern: pattern, m: m,
+		late:   fmt.Sprintf("not acquired within %v (Policy.MaxWait)", rules.MaxWait),
+		table:  table{max: rules.MaxClients, limits: rules.PerClient, clients: make(map[string]*client)},
+		bucket: policy.NewBucket(rules.Total.Rate, rules.Total.Burst),
 		holds:  make(map[weak.Pointer[dlm.Lock]]*hold),
 	}, nil
 }
@@ -126,12 +123,12 @@ func (c *call) takeTokens(total bool) (Reason, time.Duration) {
 	now := time.Now()
 	// The bucket of a client that is not remembered is full.
 	if known := g.table.clients[c.client]; known != nil {
-		if wait := lack(known.bucket, now); wait > 0 {
+		if wait := known.bucket.Delay(now); wait > 0 {
 			return ReasonRate, wait
 		}
 	}
 	if total {
-		if wait := lack(g.bucket, now); wait > 0 {
+		if wait := g.bucket.Delay(now); wait > 0 {
 			return ReasonTotalRate, wait
 		}
 	}
@@ -140,9 +137,9 @@ func (c *call) takeTokens(total bool) (Reason, time.Duration) {
 	if cl == nil {
 		return ReasonClients, quotaPause
 	}
-	take(cl.bucket, now)
+	cl.bucket.Take(now)
 	if total {
-		take(g.bucket, now)
+		g.bucket.Take(now)
 	}
 	g.table.settle(cl)
 	return "", 0
@@ -151,14 +148,8 @@ func (c *call) takeTokens(total bool) (Reason, time.Duration) {
 // checkKey checks the key against the grammar and the client's prefix.
 func (c *call) checkKey() error {
 	p := &c.g.policy
-	if c.key == "" {
-		return c.deny(ReasonKey, 0, "the key is empty")
-	}
-	if len(c.key) > p.MaxKeyLen {
-		return c.deny(ReasonKey, 0, "the key has %d bytes, must have at most %d (Policy.MaxKeyLen)", len(c.key), p.MaxKeyLen)
-	}
-	if !utf8.ValidString(c.key) {
-		return c.deny(ReasonKey, 0, "the key is not valid UTF-8")
+	if err := policy.CheckKey(c.key, p.MaxKeyLen, "Policy.MaxKeyLen"); err != nil {
+		return c.deny(ReasonKey, 0, "%v", err)
 	}
 	if !c.g.pattern.MatchString(c.key) {
 		return c.deny(ReasonKey, 0, "the key must match %s (Policy.KeyPattern)", p.KeyPattern)
@@ -166,20 +157,20 @@ func (c *call) checkKey() error {
 	if p.Prefix == nil {
 		return nil
 	}
-	prefix, ok := p.Prefix(c.client)
-	if !ok {
-		return c.deny(ReasonPrefix, 0, "the client may use no keys (Policy.Prefix)")
+	var prefixes []string
+	if prefix, ok := p.Prefix(c.client); ok {
+		prefixes = []string{prefix}
 	}
-	if !strings.HasPrefix(c.key, prefix) {
-		return c.deny(ReasonPrefix, 0, "the key must begin with %q (Policy.Prefix)", prefix)
+	if err := policy.CheckPrefix(c.key, prefixes, "Policy.Prefix"); err != nil {
+		return c.deny(ReasonPrefix, 0, "%v", err)
 	}
 	return nil
 }
 
 func (c *call) checkTTL(ttl time.Duration) error {
 	p := &c.g.policy
-	if ttl < p.MinTTL || ttl > p.MaxTTL {
-		return c.deny(ReasonTTL, 0, "ttl is %v, must be between %v and %v (Policy.MinTTL, MaxTTL)", ttl, p.MinTTL, p.MaxTTL)
+	if err := policy.CheckTTL(ttl, p.MinTTL, p.MaxTTL, "Policy.MinTTL, MaxTTL"); err != nil {
+		return c.deny(ReasonTTL, 0, "%v", err)
 	}
 	return nil
 }
@@ -229,13 +220,13 @@ func (c *call) reserveOne() (*client, Reason) {
 	switch per, total := &g.policy.PerClient, &g.policy.Total; {
 	case cl == nil:
 		return nil, ReasonClients
-	case over(per.Held, cl.held+cl.waiting):
+	case policy.Exhausted(per.Held, cl.held+cl.waiting):
 		return nil, ReasonHeld
-	case over(per.Waiting, cl.waiting):
+	case policy.Exhausted(per.Waiting, cl.waiting):
 		return nil, ReasonWaiting
-	case over(total.Held, g.held+g.waiting):
+	case policy.Exhausted(total.Held, g.held+g.waiting):
 		return nil, ReasonTotalHeld
-	case over(total.Waiting, g.waiting):
+	case policy.Exhausted(total.Waiting, g.waiting):
 		return nil, ReasonTotalWaiting
 	}
 	cl.waiting++
@@ -243,9 +234,6 @@ func (c *call) reserveOne() (*client, Reason) {
 	g.table.settle(cl)
 	return cl, ""
 }
-
-// over says whether one more is too many.
-func over(limit, have int) bool { return limit != Unlimited && have >= limit }
 
 // giveBack undoes reserve.
 func (g *gate) giveBack(cl *client) {
