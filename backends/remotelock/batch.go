@@ -1,0 +1,150 @@
+package remotelock
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/apiconv"
+)
+
+const (
+	maxBatch           = apiconv.MaxSteps / 2
+	maxBatchesInFlight = 2
+)
+
+var errMalformed = errors.New("remotelock: the response does not match the request")
+
+// call is one or more steps that travel in the same request.
+type call struct {
+	steps  []*dlmv1.Step
+	owners []string    // for which the steps acquire
+	taken  atomic.Bool // by the sender, or by a caller that gave up first
+
+	done    chan struct{}
+	results []*dlmv1.StepResult
+	err     error
+}
+
+// submit sends steps and waits for their results. A request that was sent
+// outlives the caller's context, so that a release can wait for its end.
+func (b *Backend) submit(ctx context.Context, steps []*dlmv1.Step, owners []string) ([]*dlmv1.StepResult, error) {
+	if _, err := b.nodes.get(ctx); err != nil {
+		return nil, err
+	}
+	c := &call{steps: steps, owners: owners, done: make(chan struct{})}
+	b.mu.Lock()
+	for _, owner := range owners {
+		b.acquiring[owner] = append(b.acquiring[owner], c)
+	}
+	b.mu.Unlock()
+	if !b.dispatch(c) {
+		b.finish([]*call{c}, driver.ErrClosed)
+	}
+	select {
+	case <-c.done:
+		return c.results, c.err
+	case <-ctx.Done():
+		if !c.taken.Swap(true) {
+			return nil, apiconv.NotApplied(ctx.Err())
+		}
+		return nil, ctx.Err()
+	}
+}
+
+// dispatch starts a call, unless the backend is closed. Renewals bypass the
+// batcher, so they never queue behind acquisitions. So does the large AcquireAll.
+func (b *Backend) dispatch(c *call) bool {
+	end, step := func() {}, c.steps[0]
+	if owner := cmp.Or(step.GetAcquire().GetOwner(), step.GetRelease().GetOwner()); owner != "" {
+		var err error
+		if end, err = b.batcher.Enter(owner, c); end == nil {
+			return err == nil
+		}
+	}
+	return b.nodes.spawn(func() {
+		defer end()
+		b.send([]*call{c})
+	})
+}
+
+// send makes one request of the calls whose callers still wait.
+func (b *Backend) send(calls []*call) {
+	n, err := b.nodes.get(b.nodes.open)
+	defer func() { b.finish(calls, err) }()
+	var sent []*call
+	var steps []*dlmv1.Step
+	for _, c := range calls {
+		if err == nil && !c.taken.Swap(true) {
+			sent, steps = append(sent, c), append(steps, c.steps...)
+		}
+	}
+	if len(steps) == 0 {
+		return
+	}
+	results, err := b.roundTrip(n, steps)
+	if err != nil {
+		return
+	}
+	for _, c := range sent {
+		c.results, results = results[:len(c.steps)], results[len(c.steps):]
+	}
+}
+
+func (b *Backend) roundTrip(n *node, steps []*dlmv1.Step) ([]*dlmv1.StepResult, error) {
+	timeout := b.nodes.opts.Timeout
+	ctx, cancel := context.WithTimeout(b.nodes.open, timeout)
+	defer cancel()
+	// The node stops earlier, so that one slow step does not lose the others' results.
+	res, err := n.steps.Batch(ctx, &dlmv1.BatchRequest{
+		Steps: steps, Deadline: n.after(timeout / 4 * 3), LivenessWindow: durationpb.New(b.props.LivenessWindow),
+	})
+	if err == nil && len(res.Results) != len(steps) {
+		err = errMalformed
+	}
+	if err != nil {
+		return nil, b.rpcError(b.nodes.open, n, err)
+	}
+	n.observe(res.Now)
+	for _, result := range res.Results {
+		n.noteError(apiconv.DecodeError(result.Error))
+	}
+	return res.Results, nil
+}
+
+func (b *Backend) finish(calls []*call, err error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, c := range calls {
+		for _, owner := range c.owners {
+			b.acquiring[owner] = slices.DeleteFunc(b.acquiring[owner], func(other *call) bool { return other == c })
+			if len(b.acquiring[owner]) == 0 {
+				delete(b.acquiring, owner)
+			}
+		}
+		c.err = err
+		close(c.done)
+	}
+}
+
+// awaitAcquisitions keeps a release from overtaking an abandoned acquisition,
+// which would then take the key for nobody.
+func (b *Backend) awaitAcquisitions(ctx context.Context, owner string) error {
+	b.mu.Lock()
+	calls := slices.Clone(b.acquiring[owner])
+	b.mu.Unlock()
+	for _, c := range calls {
+		select {
+		case <-c.done:
+		case <-ctx.Done():
+			return apiconv.NotApplied(ctx.Err())
+		}
+	}
+	return nil
+}

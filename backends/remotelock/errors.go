@@ -1,0 +1,48 @@
+package remotelock
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/apiconv"
+)
+
+// rpcError converts the error of an RPC, and retires the node if it is at fault.
+func (b *Backend) rpcError(ctx context.Context, n *node, err error) error {
+	if err == nil {
+		return nil
+	}
+	if b.nodes.open.Err() != nil {
+		return driver.ErrClosed
+	}
+	if err := contextError(ctx); err != nil {
+		return err
+	}
+	if detail := apiconv.Detail(err); detail != nil {
+		err = apiconv.DecodeError(detail)
+		n.noteError(err)
+		return err
+	}
+	n.retire()
+	// The cause stays text: it may be the end of a context that is not the caller's.
+	return &driver.UnreachableError{Err: fmt.Errorf("request to %s failed: %s", n.addr, err.Error())}
+}
+
+// contextError allows for the node noticing a deadline first: the protocol rounds
+// timeouts down to milliseconds.
+func contextError(ctx context.Context) error {
+	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) <= time.Millisecond {
+		<-ctx.Done()
+	}
+	return ctx.Err()
+}
+
+// nodeFailed reports whether another node might succeed.
+func nodeFailed(err error) bool {
+	_, unreachable := errors.AsType[*driver.UnreachableError](err)
+	// Unreachable and not applied means that all nodes were tried already.
+	return unreachable && !errors.Is(err, driver.ErrNotApplied) || errors.Is(err, apiconv.ErrUnavailable)
+}

@@ -1,0 +1,71 @@
+package remotelock
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/go-dlm/dlm"
+	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/apiconv"
+)
+
+// read runs a call without effects, and repeats it once if its node fails.
+func read[T any](ctx context.Context, b *Backend, rpc func(*node) (*T, error)) (*T, error) {
+	for retry := true; ; retry = false {
+		n, err := b.nodes.get(ctx)
+		if err != nil {
+			return nil, err
+		}
+		res, err := rpc(n)
+		if err = b.rpcError(ctx, n, err); !retry || !nodeFailed(err) {
+			return res, err
+		}
+	}
+}
+
+// Inspect implements [driver.Inspector]. Other clients' owners end in "@CLIENT".
+func (b *Backend) Inspect(ctx context.Context, key string) (driver.KeyInfo, error) {
+	if err := apiconv.CheckNames(key, ""); err != nil {
+		return driver.KeyInfo{}, err
+	}
+	res, err := read(ctx, b, func(n *node) (*dlmv1.GetResponse, error) { return n.locks.Get(ctx, &dlmv1.GetRequest{Key: key}) })
+	return apiconv.DecodeKeyInfo(res.GetLock()), err
+}
+
+// List implements [driver.Inspector]. It returns only keys that the client may use.
+func (b *Backend) List(ctx context.Context, prefix, after string, limit int) ([]driver.KeyInfo, error) {
+	if err := cmp.Or(apiconv.CheckText("prefix", prefix, dlm.MaxKeyLen), apiconv.CheckText("after", after, dlm.MaxKeyLen)); err != nil {
+		return nil, err
+	}
+	if limit <= 0 {
+		limit = apiconv.MaxPage
+	}
+	var infos []driver.KeyInfo
+	for {
+		req := &dlmv1.ListRequest{Prefix: prefix, After: after, Limit: apiconv.Count(limit - len(infos))}
+		res, err := read(ctx, b, func(n *node) (*dlmv1.ListResponse, error) { return n.locks.List(ctx, req) })
+		if err != nil {
+			return nil, err
+		}
+		infos = append(infos, apiconv.Map(res.Locks, apiconv.DecodeKeyInfo)...)
+		if res.NextAfter <= after || len(infos) >= limit {
+			return infos, nil
+		}
+		after = res.NextAfter
+	}
+}
+
+// ForceRelease implements [driver.Forcer]. It is never repeated, as a second
+// attempt could remove the next holder.
+func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) ([]driver.HolderInfo, error) {
+	n, err := b.nodes.get(ctx)
+	if err := cmp.Or(err, apiconv.CheckNames(key, "")); err != nil {
+		return nil, err
+	}
+	req := &dlmv1.ForceReleaseRequest{Key: key, Token: token}
+	res, err := n.locks.ForceRelease(ctx, req)
+	removed := slices.Concat(res.GetRemoved(), apiconv.Detail(err).GetRemoved())
+	return apiconv.Map(removed, apiconv.DecodeHolder), b.rpcError(ctx, n, err)
+}

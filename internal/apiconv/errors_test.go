@@ -1,0 +1,60 @@
+package apiconv
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
+	"github.com/go-dlm/dlm/driver"
+)
+
+var typedErrors = []error{
+	&driver.HeldError{Key: "k", Holder: "o", Token: 1, Remaining: 2, Position: 3, Ticket: 4},
+	&driver.LostError{Key: "k", Token: 1, Reason: driver.ReasonTaken},
+	&driver.LimitError{Key: "k", Want: 1, Have: 2},
+	&driver.DeadlockError{Circle: []driver.DeadlockWait{{Owner: "o", Key: "k"}}},
+}
+
+func transmit(err error) error { return DecodeError(Detail(Status(EncodeError(err)))) }
+
+func TestTypedErrorsSurvive(t *testing.T) {
+	for _, err := range typedErrors {
+		if got := transmit(fmt.Errorf("wrapped: %w", err)); !reflect.DeepEqual(got, err) {
+			t.Errorf("got %#v, want %#v", got, err)
+		}
+	}
+}
+
+func TestStoreFailuresStayInDoubt(t *testing.T) {
+	// The daemon's closed store or context must not look like the client's own.
+	for _, err := range []error{driver.ErrClosed, context.Canceled, errors.New("\xff")} {
+		if got := transmit(err); !InDoubt(got) || errors.Is(got, err) || InDoubt(transmit(NotApplied(err))) {
+			t.Errorf("%v became %#v", err, got)
+		}
+	}
+}
+
+func FuzzDecodeEvent(f *testing.F) {
+	for _, err := range append([]error{nil, Refusef(ErrQuotaExceeded, "full")}, typedErrors...) {
+		data, _ := proto.Marshal(EncodeEvent(driver.Event{Kind: driver.EventLost, Lease: driver.Lease{Key: "k", TTL: 1}, Err: err}))
+		f.Add(data)
+	}
+	f.Fuzz(func(t *testing.T, data []byte) {
+		var message dlmv1.Event
+		if proto.Unmarshal(data, &message) != nil {
+			return
+		}
+		e := DecodeEvent(&message)
+		if (e.Err == nil) != (message.Error == nil) || (e.Kind == driver.EventGrant) != (message.Kind == dlmv1.Event_KIND_GRANT) {
+			t.Errorf("%v became %+v", &message, e)
+		}
+		if again := DecodeEvent(EncodeEvent(e)); again.Lease != e.Lease || InDoubt(again.Err) != InDoubt(e.Err) {
+			t.Errorf("%+v became %+v", e, again)
+		}
+	})
+}

@@ -1,0 +1,106 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/apiconv"
+	"github.com/go-dlm/dlm/internal/daemon/access"
+)
+
+const (
+	retryPause = 100 * time.Millisecond
+	// headPoll is the longest pause of the first waiter, which detects a dead holder.
+	headPoll = time.Second
+)
+
+// acquisition waits for a key on behalf of a LockService caller. It does not use
+// a dlm.Manager, which would own the lock and release it on shutdown.
+type acquisition struct {
+	*Server
+	req    driver.Request
+	giveUp time.Time
+
+	attempted time.Time // start of the latest store call
+	stored    bool      // the store may have a ticket or a grant
+}
+
+// run returns a lease, or withdraws the request. That is safe even after a grant,
+// as the caller has not learned of it.
+func (a *acquisition) run(ctx context.Context) (driver.Lease, error) {
+	acquire := a.attempt
+	if a.req.Enqueue {
+		acquire = a.wait
+	}
+	lease, err := acquire(ctx)
+	if err = cmp.Or(err, ctx.Err()); err == nil || !a.stored {
+		return lease, err
+	}
+	ctx, cancel := detach(ctx)
+	defer cancel()
+	if failure := a.store.release(ctx, driver.Lease{Key: a.req.Key, Owner: a.req.Owner, TTL: a.req.TTL, Mode: a.req.Mode}); failure != nil {
+		return driver.Lease{}, fmt.Errorf("%s; the request could not be withdrawn and will expire: %s", err.Error(), failure.Error())
+	}
+	return driver.Lease{}, err
+}
+
+// attempt ignores cancellation, so that a withdrawal cannot overtake it.
+func (a *acquisition) attempt(ctx context.Context) (driver.Lease, error) {
+	ctx, cancel := detach(ctx)
+	defer cancel()
+	a.attempted = time.Now()
+	lease, err := a.store.acquire(ctx, a.req, 0)
+	held, isHeld := errors.AsType[*driver.HeldError](err)
+	if isHeld {
+		held.Key = a.req.Key
+	}
+	a.stored = a.stored || err == nil || apiconv.InDoubt(err) || isHeld && a.req.Enqueue
+	return lease, err
+}
+
+// wait repeats the request after each event, which confirms a hand-over for the
+// full TTL. It tolerates store failures for one liveness window.
+func (a *acquisition) wait(ctx context.Context) (driver.Lease, error) {
+	ctx, cancel := a.interruptible(ctx)
+	defer cancel()
+	sub, unsubscribe := a.hub.subscribe(access.FromContext(ctx).Bind(a.req.Manager))
+	defer unsubscribe()
+	for responded := time.Now(); ; {
+		a.hub.take(sub)
+		lease, err := a.attempt(ctx)
+		if err == nil || !time.Now().Before(a.giveUp) {
+			return lease, err
+		}
+		pause := retryPause
+		if held, ok := errors.AsType[*driver.HeldError](err); ok {
+			responded, pause = time.Now(), a.pollPause(held)
+		} else if apiconv.ReasonOf(err) != dlmv1.Reason_REASON_UNAVAILABLE || time.Since(responded) > a.store.props.LivenessWindow {
+			return driver.Lease{}, err
+		}
+		select {
+		case <-ctx.Done():
+			return driver.Lease{}, context.Cause(ctx)
+		case <-sub.ready:
+		case <-time.After(min(pause, time.Until(a.giveUp))):
+		}
+	}
+}
+
+func (a *acquisition) pollPause(held *driver.HeldError) time.Duration {
+	interval := headPoll
+	if !a.hub.isUp() {
+		interval = cmp.Or(a.store.props.PollInterval, headPoll)
+	}
+	pause := min(a.store.props.LivenessWindow/4, interval*time.Duration(max(held.Position, 1)))
+	pause -= rand.N(pause/4 + 1)
+	if held.Position <= 1 && held.Remaining > 0 {
+		pause = min(pause, held.Remaining)
+	}
+	return pause + time.Millisecond
+}

@@ -1,0 +1,151 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/apiconv"
+	"github.com/go-dlm/dlm/internal/daemon/access"
+)
+
+// maxBatchTime bounds a batch whose client set no deadline.
+const maxBatchTime = time.Minute
+
+// driverService implements dlm.v1.DriverService.
+type driverService struct {
+	*Server
+	process uint64
+	started time.Time
+}
+
+func newDriverService(s *Server) driverService {
+	return driverService{Server: s, process: rand.Uint64() | 1, started: time.Now()}
+}
+
+func (s driverService) now() *dlmv1.NodeTime {
+	return &dlmv1.NodeTime{Process: s.process, Uptime: durationpb.New(time.Since(s.started))}
+}
+
+func (s driverService) Info(ctx context.Context, _ *dlmv1.InfoRequest) (*dlmv1.InfoResponse, error) {
+	client, props := access.FromContext(ctx), s.store.props
+	props.Resize = props.Resize && client.Require(access.Resize) == nil
+	res := &dlmv1.InfoResponse{Properties: apiconv.EncodeProperties(props), Now: s.now(), Available: true, Client: client.Name}
+	if s.cfg.Cluster != nil {
+		res.ClusterId, res.Available, res.Leader = s.cfg.Cluster.Role()
+	}
+	res.Available = res.Available && s.serving.Err() == nil
+	return res, nil
+}
+
+func (s driverService) Check(ctx context.Context, _ *dlmv1.CheckRequest) (*dlmv1.CheckResponse, error) {
+	findings, err := s.store.check(ctx)
+	return &dlmv1.CheckResponse{Findings: apiconv.Map(findings, apiconv.EncodeFinding)}, err
+}
+
+var errExpired = apiconv.Refusef(apiconv.ErrUnavailable, "the request expired before the node could start it")
+
+func (s driverService) Batch(ctx context.Context, req *dlmv1.BatchRequest) (*dlmv1.BatchResponse, error) {
+	if len(req.Steps) > apiconv.MaxSteps {
+		return nil, apiconv.Invalidf("the batch has %d steps, must have at most %d", len(req.Steps), apiconv.MaxSteps)
+	}
+	// A node that was frozen must not run what its clients have since sent elsewhere.
+	timeout := maxBatchTime
+	if req.Deadline.GetProcess() == s.process {
+		timeout = min(timeout, time.Until(s.started.Add(req.Deadline.Uptime.AsDuration())))
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	results := make([]*dlmv1.StepResult, len(req.Steps))
+	slots := s.budgets.of(access.FromContext(ctx)).steps
+	var running sync.WaitGroup
+	var renewals []int
+	for i, step := range req.Steps {
+		switch {
+		case step.GetExtend() != nil && ctx.Err() == nil:
+			renewals = append(renewals, i)
+		case slots.Acquire(ctx, 1) != nil:
+			results[i] = stepResult(nil, errExpired)
+		default:
+			running.Go(func() {
+				defer slots.Release(1)
+				results[i] = stepResult(s.runStep(ctx, step, req.LivenessWindow.AsDuration()))
+			})
+		}
+	}
+	batch := apiconv.Map(renewals, func(i int) driver.Renewal {
+		return driver.Renewal{Lease: apiconv.DecodeLease(req.Steps[i].GetExtend())}
+	})
+	s.store.extend(ctx, batch)
+	for j, i := range renewals {
+		results[i] = stepResult([]driver.Lease{batch[j].Lease}, batch[j].Err)
+	}
+	running.Wait()
+	return &dlmv1.BatchResponse{Results: results, Now: s.now()}, nil
+}
+
+func stepResult(leases []driver.Lease, err error) *dlmv1.StepResult {
+	if err != nil {
+		return &dlmv1.StepResult{Error: apiconv.EncodeError(err)}
+	}
+	return &dlmv1.StepResult{Leases: apiconv.Map(leases, apiconv.EncodeLease)}
+}
+
+func (s driverService) runStep(ctx context.Context, step *dlmv1.Step, clientWindow time.Duration) ([]driver.Lease, error) {
+	switch op := step.GetOp().(type) {
+	case *dlmv1.Step_Acquire:
+		// The client derives the deadline of a handed-over lock from its window.
+		if window := s.store.props.LivenessWindow; op.Acquire.GetEnqueue() && clientWindow > window {
+			return nil, apiconv.Refusef(driver.ErrInvalid, "the node's liveness window is %v, but the client assumes %v; "+
+				"give all nodes the same window and restart the client", window, clientWindow)
+		}
+		lease, err := s.store.acquire(ctx, apiconv.DecodeRequest(op.Acquire), int(op.Acquire.GetResizeFrom()))
+		return []driver.Lease{lease}, err
+	case *dlmv1.Step_AcquireAll:
+		return s.store.acquireAll(ctx, apiconv.Map(op.AcquireAll.GetClaims(), apiconv.DecodeRequest))
+	case *dlmv1.Step_Release:
+		return nil, s.store.release(ctx, apiconv.DecodeLease(op.Release))
+	case *dlmv1.Step_Downgrade:
+		return nil, s.store.downgrade(ctx, apiconv.DecodeLease(op.Downgrade))
+	}
+	return nil, fmt.Errorf("%w: the step is empty or needs a newer server", errors.ErrUnsupported)
+}
+
+func (s driverService) Listen(ctx context.Context, req *dlmv1.ListenRequest, stream *connect.ServerStream[dlmv1.ListenResponse]) error {
+	client := access.FromContext(ctx)
+	if err := cmp.Or(client.Require(access.Acquire), apiconv.CheckText("manager", req.Manager, apiconv.MaxOwnerLen)); err != nil {
+		return err
+	}
+	ctx, cancel := s.interruptible(ctx)
+	defer cancel()
+	sub, unsubscribe := s.hub.subscribe(client.Bind(req.Manager))
+	defer unsubscribe()
+	encode := func(e driver.Event) *dlmv1.Event {
+		e.Lease.Owner = client.Unbind(e.Lease.Owner)
+		return apiconv.EncodeEvent(e)
+	}
+	for {
+		events, missed := s.hub.take(sub)
+		if err := stream.Send(&dlmv1.ListenResponse{Events: apiconv.Map(events, encode)}); err != nil {
+			return err
+		}
+		if missed {
+			return errors.New("the event stream was interrupted; subscribe again")
+		}
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-sub.ready:
+		}
+	}
+}

@@ -1,0 +1,9 @@
+package server
+
+import "net/http"
+
+// MaxRequests is the limit on one client's requests in progress.
+const MaxRequests = maxRequests
+
+// Handler serves requests without a connection.
+func (s *Server) Handler() http.Handler { return s.http.Handler }

@@ -1,0 +1,64 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+
+	"connectrpc.com/connect"
+	"connectrpc.com/grpchealth"
+
+	"github.com/go-dlm/dlm/driver"
+)
+
+// ready probes the store. Concurrent callers share one probe, as they are not
+// authenticated. For the same reason the cause of a failure is only logged.
+func (s *Server) ready() bool {
+	if s.serving.Err() != nil {
+		return false
+	}
+	_, err, _ := s.probes.Do("", func() (any, error) {
+		err := s.probe()
+		if err != nil {
+			s.cfg.Logger.Warn("not ready", "error", err)
+		}
+		return nil, err
+	})
+	return err == nil
+}
+
+func (s *Server) probe() error {
+	ctx, cancel := context.WithTimeout(s.serving, readyTimeout)
+	defer cancel()
+	if s.cfg.Cluster != nil {
+		return s.cfg.Cluster.Ready(ctx)
+	}
+	inspector, err := capability[driver.Inspector](s.store, "inspection")
+	if err == nil {
+		_, err = inspector.Inspect(ctx, "dlm-readyz")
+	}
+	return err
+}
+
+func (s *Server) serveReady(w http.ResponseWriter, _ *http.Request) {
+	if !s.ready() {
+		http.Error(w, "not ready; see the server's log", http.StatusServiceUnavailable)
+		return
+	}
+	fmt.Fprintln(w, "ok")
+}
+
+// healthService implements grpc.health.v1.Health.
+type healthService struct{ *Server }
+
+func (s healthService) Check(_ context.Context, req *grpchealth.CheckRequest) (*grpchealth.CheckResponse, error) {
+	switch {
+	case req.Service != "" && !slices.Contains(services, req.Service):
+		return nil, connect.NewError(connect.CodeNotFound, errors.New("unknown service"))
+	case s.ready():
+		return &grpchealth.CheckResponse{Status: grpchealth.StatusServing}, nil
+	}
+	return &grpchealth.CheckResponse{Status: grpchealth.StatusNotServing}, nil
+}

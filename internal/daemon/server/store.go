@@ -1,0 +1,190 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/apiconv"
+	"github.com/go-dlm/dlm/internal/daemon/access"
+)
+
+// store is the backend as the context's client may use it. Each method validates
+// its arguments, checks permissions and quotas, and binds owners to the client.
+type store struct {
+	backend driver.Backend
+	props   driver.Properties
+	ledger  *ledger
+	hub     *hub
+	metrics *metrics
+}
+
+func (s *store) unsupported(feature string) error {
+	return fmt.Errorf("%w: %s does not support %s", errors.ErrUnsupported, s.props.Name, feature)
+}
+
+// capability returns an optional interface of the backend.
+func capability[T any](s *store, feature string) (T, error) {
+	t, ok := driver.As[T](s.backend)
+	if !ok {
+		return t, s.unsupported(feature)
+	}
+	return t, nil
+}
+
+// claim runs call on the bound requests, within the client's quotas.
+func (s *store) claim(
+	client *access.Client, reqs []driver.Request, call func([]driver.Request) ([]driver.Lease, error),
+) (leases []driver.Lease, err error) {
+	bound := make([]driver.Request, len(reqs))
+	for i, req := range reqs {
+		if err := s.checkRequest(client, req); err != nil {
+			return nil, err
+		}
+		bound[i] = s.bind(client, req)
+		c, refusal := s.ledger.reserve(client, claimID{req.Key, bound[i].Owner}, client.Bind(req.Manager), req.Enqueue)
+		if refusal != nil {
+			return nil, refusal
+		}
+		defer func() { s.ledger.settle(c, err == nil, s.lifetime(bound[i], err)) }()
+	}
+	if leases, err = call(bound); err != nil {
+		return nil, unbindError(client, err)
+	}
+	for i := range leases {
+		leases[i].Owner = client.Unbind(leases[i].Owner)
+	}
+	return leases, nil
+}
+
+func (s *store) bind(client *access.Client, req driver.Request) driver.Request {
+	req.Owner, req.Manager, req.TTL = client.Bind(req.Owner), s.hub.manager, max(req.TTL, s.props.MinTTL)
+	if req.Party != "" {
+		sum := sha256.Sum256([]byte(client.Bind(req.Party)))
+		req.Party = hex.EncodeToString(sum[:16])
+	}
+	return req
+}
+
+// lifetime is how long the store may keep what a request left there.
+func (s *store) lifetime(req driver.Request, err error) time.Duration {
+	ticket := s.props.LivenessWindow * 3 / 2
+	switch {
+	case err == nil:
+		return req.TTL
+	case apiconv.InDoubt(err):
+		return max(req.TTL, ticket)
+	case req.Enqueue && errors.Is(err, driver.ErrHeld):
+		return ticket
+	}
+	return 0
+}
+
+// unbindError rewrites the owners in an error, and hides keys that the client may not use.
+func unbindError(client *access.Client, err error) error {
+	if e, ok := errors.AsType[*driver.HeldError](err); ok {
+		held := *e
+		held.Holder = client.Unbind(e.Holder)
+		return &held
+	}
+	if e, ok := errors.AsType[*driver.DeadlockError](err); ok {
+		return &driver.DeadlockError{Circle: apiconv.Map(e.Circle, func(w driver.DeadlockWait) driver.DeadlockWait {
+			if client.Authorize(access.Acquire, w.Key) != nil {
+				return driver.DeadlockWait{Owner: "(hidden)", Key: "(hidden)"}
+			}
+			return driver.DeadlockWait{Owner: client.Unbind(w.Owner), Key: w.Key}
+		})}
+	}
+	return err
+}
+
+// acquire is a resize if from is not zero.
+func (s *store) acquire(ctx context.Context, req driver.Request, from int) (_ driver.Lease, err error) {
+	defer s.metrics.observe("acquire", time.Now(), &err)
+	client, call := access.FromContext(ctx), s.backend.Acquire
+	if from != 0 {
+		resizer, err := capability[driver.Resizer](s, "resizing")
+		if err := cmp.Or(client.Require(access.Resize), checkResize(req, from), err); err != nil {
+			return driver.Lease{}, err
+		}
+		call = func(ctx context.Context, req driver.Request) (driver.Lease, error) {
+			return resizer.Resize(ctx, req, from)
+		}
+	}
+	leases, err := s.claim(client, []driver.Request{req}, func(bound []driver.Request) ([]driver.Lease, error) {
+		lease, err := call(ctx, bound[0])
+		return []driver.Lease{lease}, err
+	})
+	if err != nil {
+		return driver.Lease{}, err
+	}
+	return leases[0], nil
+}
+
+func (s *store) acquireAll(ctx context.Context, reqs []driver.Request) (_ []driver.Lease, err error) {
+	defer s.metrics.observe("acquire_all", time.Now(), &err)
+	multi, err := capability[driver.MultiAcquirer](s, "acquiring several keys in one step")
+	if err := cmp.Or(err, checkMulti(reqs)); err != nil {
+		return nil, err
+	}
+	return s.claim(access.FromContext(ctx), reqs, func(bound []driver.Request) ([]driver.Lease, error) {
+		return multi.AcquireAll(ctx, bound)
+	})
+}
+
+// extend is exempt from rates and quotas, which must not cost a holder its lock.
+func (s *store) extend(ctx context.Context, batch []driver.Renewal) {
+	client, start := access.FromContext(ctx), time.Now()
+	var bound []driver.Renewal
+	for i := range batch {
+		lease := batch[i].Lease
+		if batch[i].Err = cmp.Or(checkLease(client, lease), client.CheckTTL(lease.TTL)); batch[i].Err == nil {
+			lease.Owner, lease.TTL, lease.Age = client.Bind(lease.Owner), max(lease.TTL, s.props.MinTTL), 0
+			bound = append(bound, driver.Renewal{Lease: lease})
+		}
+	}
+	if len(bound) > 0 {
+		s.backend.Extend(ctx, bound)
+	}
+	for i := range batch {
+		r := &batch[i]
+		if r.Err == nil {
+			*r, bound = bound[0], bound[1:]
+			if r.Err == nil {
+				s.ledger.renewed(client, claimID{r.Lease.Key, r.Lease.Owner}, r.Lease.TTL)
+			}
+			r.Lease.Owner = client.Unbind(r.Lease.Owner)
+		}
+		s.metrics.observe("extend", start, &r.Err)
+	}
+}
+
+func (s *store) release(ctx context.Context, lease driver.Lease) (err error) {
+	defer s.metrics.observe("release", time.Now(), &err)
+	client, since := access.FromContext(ctx), s.ledger.sequence.Load()
+	if err := checkLease(client, lease); err != nil {
+		return err
+	}
+	lease.Owner, lease.TTL = client.Bind(lease.Owner), min(max(lease.TTL, 0), client.MaxTTL)
+	if err := s.backend.Release(ctx, lease); err != nil {
+		return err
+	}
+	s.ledger.released(claimID{lease.Key, lease.Owner}, since)
+	return nil
+}
+
+func (s *store) downgrade(ctx context.Context, lease driver.Lease) (err error) {
+	defer s.metrics.observe("downgrade", time.Now(), &err)
+	client := access.FromContext(ctx)
+	downgrader, err := capability[driver.Downgrader](s, "downgrades")
+	if err := cmp.Or(checkLease(client, lease), err); err != nil {
+		return err
+	}
+	lease.Owner = client.Bind(lease.Owner)
+	return downgrader.Downgrade(ctx, lease)
+}
