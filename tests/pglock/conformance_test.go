@@ -75,6 +75,7 @@ func (n *counted) Close() error {
 }
 
 // unit and window are the shortest times that a busy machine keeps up with.
+// They scale together: some cases need a ticket to outlast a TTL of one unit.
 const (
 	unit   = 600 * time.Millisecond
 	window = 2 * time.Second
@@ -160,7 +161,7 @@ func (sh *shelf) take(tb testing.TB) *store {
 		return st
 	}
 	c := newCut(sh.suite, sh.addr)
-	st := &store{cut: c, conns: &tally{to: c.dial}, opts: &pglock.Options{Schema: rig.Namespace(), LivenessWindow: window}}
+	st := &store{cut: c, conns: &tally{to: c.dial}, opts: &pglock.Options{Schema: rig.Namespace(), LivenessWindow: sh.unit / unit * window}}
 	if err := pglock.CreateSchema(tb.Context(), sh.plain, st.opts); err != nil {
 		tb.Fatal(err)
 	}
