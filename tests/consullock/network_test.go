@@ -50,16 +50,8 @@ func testConnectionsAreCut(t *testing.T, list []*servers.Consul) {
 // it was held up.
 func testLateRequest(t *testing.T, list []*servers.Consul) {
 	r := newFixture(t, list)
-	cut := rig.NewNetwork(t)
-	b := r.open(cut)
 	const ttl = 20 * time.Second
-	if _, err := b.Acquire(r.Ctx(), driver.Request{Key: "warm", Owner: "o", TTL: ttl, Limit: 1}); err != nil {
-		t.Fatal(err)
-	}
-	p, err := cut.Proxy(r.list[0].Addr())
-	if err != nil {
-		t.Fatal(err)
-	}
+	b, p := r.openProxied(ttl)
 	other := r.manager(nil)
 	for i := range 12 {
 		key := fmt.Sprint("k", i)
@@ -97,16 +89,8 @@ func testLateRequest(t *testing.T, list []*servers.Consul) {
 // An answer that is lost is found again by the owner, with the same token.
 func testAnswerIsLost(t *testing.T, list []*servers.Consul) {
 	r := newFixture(t, list)
-	cut := rig.NewNetwork(t)
-	b := r.open(cut)
 	const ttl = 20 * time.Second
-	if _, err := b.Acquire(r.Ctx(), driver.Request{Key: "warm", Owner: "o", TTL: ttl, Limit: 1}); err != nil {
-		t.Fatal(err)
-	}
-	p, err := cut.Proxy(r.list[0].Addr())
-	if err != nil {
-		t.Fatal(err)
-	}
+	b, p := r.openProxied(ttl)
 	for i := range 4 {
 		key := fmt.Sprint("k", i)
 		req := driver.Request{Key: key, Owner: "o", TTL: ttl, Limit: 1, Enqueue: i%2 == 1}
@@ -187,4 +171,15 @@ func TestConnectionLimit(t *testing.T) {
 		r.Release(l)
 		r.Must(<-done)
 	}
+}
+
+// openProxied returns a backend that already has a session for ttl, and its proxy.
+func (r *fixture) openProxied(ttl time.Duration) (*consullock.Backend, *servers.Proxy) {
+	r.Helper()
+	network := rig.NewNetwork(r.T)
+	b := r.open(network)
+	r.Granted(b, driver.Request{Key: "warm", Owner: "o", TTL: ttl, Limit: 1})
+	p, err := network.Proxy(r.list[0].Addr())
+	r.Must(err)
+	return b, p
 }
