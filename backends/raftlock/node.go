@@ -22,14 +22,15 @@ const cachedEntries = 128
 
 // Node is one member of a cluster. It is safe for concurrent use.
 type Node struct {
-	cfg    Config
-	self   endpoint
-	libLog *libraryLogger
-	store  *storage.Store
-	port   *peer.Port
-	stream *streamLayer
-	fsm    *fsm
-	raft   *raft.Raft
+	cfg       Config
+	self      endpoint
+	libLog    *libraryLogger
+	store     *storage.Store
+	port      *peer.Port
+	stream    *streamLayer
+	transport transport
+	fsm       *fsm
+	raft      *raft.Raft
 
 	ctx      context.Context // ends when the node halts
 	cancel   context.CancelCauseFunc
@@ -117,9 +118,9 @@ func (n *Node) startRaft(policy compaction) error {
 	if err != nil {
 		return err
 	}
-	transport := newTransport(n)
-	if n.raft, err = raft.NewRaft(conf, n.fsm, cache, log, n.store.Snapshots, transport); err != nil {
-		return errors.Join(err, transport.Close())
+	n.transport = newTransport(n)
+	if n.raft, err = raft.NewRaft(conf, n.fsm, cache, log, n.store.Snapshots, n.transport); err != nil {
+		return errors.Join(err, n.transport.Close())
 	}
 	close(n.started)
 	// The filter runs synchronously, so no change is dropped.
@@ -136,7 +137,7 @@ func (n *Node) startRaft(policy compaction) error {
 func (n *Node) run() {
 	n.port.Start()
 	var tasks sync.WaitGroup
-	for _, task := range []func(){n.maintainMembership, n.maintainUplink, n.leadWhenElected, n.compactLog} {
+	for _, task := range []func(){n.filterInbound, n.maintainMembership, n.maintainUplink, n.leadWhenElected, n.compactLog} {
 		tasks.Go(task)
 	}
 	tasks.Wait()

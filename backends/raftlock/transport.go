@@ -101,16 +101,20 @@ func (s *streamLayer) Dial(addr raft.ServerAddress, _ time.Duration) (net.Conn, 
 // transport adapts the library's transport for quick recovery from failures.
 type transport struct {
 	*raft.NetworkTransport
-	node *Node
+	node     *Node
+	filtered chan raft.RPC // fed by filterInbound
 }
 
 func newTransport(n *Node) transport {
-	return transport{node: n, NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+	network := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream: n.stream, Logger: n.libLog, Timeout: n.cfg.stallTimeout(), MaxPool: pooledConns,
 		MaxRPCsInFlight:         1, // the proposer has one entry in flight
 		MsgpackUseNewTimeFormat: true,
-	})}
+	})
+	return transport{NetworkTransport: network, node: n, filtered: make(chan raft.RPC)}
 }
+
+func (t transport) Consumer() <-chan raft.RPC { return t.filtered }
 
 // SetHeartbeatHandler declines the library's fast path for heartbeats. It changes
 // the term concurrently with the main loop, which may be appending as the leader.

@@ -81,26 +81,44 @@ func TestRestartAfterTailTruncation(t *testing.T) {
 
 // Rotation and truncation both seal a segment, and then record that.
 func TestRestartBeforeSealIsRecorded(t *testing.T) {
-	for name, seal := range map[string]func(Log) error{
-		"Rotation":   func(l Log) error { return l.StoreLog(&raft.Log{Index: 4, Term: 1, Data: make([]byte, segmentSize)}) },
-		"Truncation": func(l Log) error { return errors.Join(l.StoreLog(&raft.Log{Index: 4, Term: 1}), l.DeleteRange(4, 4)) },
+	fill := func(l Log) error { return l.StoreLog(&raft.Log{Index: 4, Term: 1, Data: make([]byte, segmentSize)}) }
+	for name, c := range map[string]struct {
+		seal      func(Log) error
+		unwritten int64 // bytes at the end of the segment
+		next      uint64
+	}{
+		"Rotation":   {fill, 0, 5},
+		"FullDisk":   {fill, 20, 4},
+		"Truncation": {func(l Log) error { return l.DeleteRange(3, 3) }, 0, 4},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			s := open(t, dir)
 			appendEntries(t, s, 1, 3, 1)
-			metaPath := filepath.Join(dir, "log/wal-meta.db")
-			meta, err := os.ReadFile(metaPath)
-			must(t, errors.Join(err, seal(s.Log), s.Close(), os.WriteFile(metaPath, meta, 0o600)))
-			for _, next := range glob(t, dir, "log/*.wal")[1:] {
+			revertMeta, revertEnd := remember(t, dir, "log/wal-meta.db"), remember(t, dir, "log-end")
+			must(t, errors.Join(c.seal(s.Log), s.Close(), revertMeta(), revertEnd()))
+			segments := glob(t, dir, "log/*.wal")
+			for _, next := range segments[1:] {
 				must(t, os.Remove(next))
 			}
+			info, err := os.Stat(segments[0])
+			must(t, err)
+			must(t, os.Truncate(segments[0], info.Size()-c.unwritten))
 			s = open(t, dir)
-			appendEntries(t, s, 5, 6, 1)
+			appendEntries(t, s, c.next, 6, 1)
+			must(t, s.Close())
+			s = open(t, dir)
 			wantEntries(t, s, 1, 3, 1)
-			wantEntries(t, s, 5, 6, 1)
+			wantEntries(t, s, c.next, 6, 1)
 		})
 	}
+}
+
+func remember(t *testing.T, dir, name string) (revert func() error) {
+	path := filepath.Join(dir, name)
+	data, err := os.ReadFile(path)
+	must(t, err)
+	return func() error { return os.WriteFile(path, data, 0o600) }
 }
 
 func TestRestartDuringSnapshotInstallation(t *testing.T) {

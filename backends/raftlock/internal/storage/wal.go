@@ -1,8 +1,11 @@
 package storage
 
 import (
+	"encoding/binary"
 	"errors"
+	"io"
 	"os"
+	"path/filepath"
 	"sync/atomic"
 	"time"
 
@@ -76,6 +79,9 @@ func finishRotation(dir string, meta types.MetaStore, filer types.SegmentFiler) 
 	if err != nil || !sealed {
 		return err
 	}
+	if torn, err := dropTornSeal(filepath.Join(dir, segment.FileName(*tail)), indexStart, w.LastIndex()+1-tail.BaseIndex); torn || err != nil {
+		return err
+	}
 	tail.SealTime, tail.MaxIndex, tail.IndexStart = time.Now(), w.LastIndex(), indexStart
 	state.Segments = append(state.Segments, types.SegmentInfo{
 		ID: state.NextSegmentID, BaseIndex: tail.MaxIndex + 1, MinIndex: tail.MaxIndex + 1,
@@ -83,4 +89,32 @@ func finishRotation(dir string, meta types.MetaStore, filer types.SegmentFiler) 
 	})
 	state.NextSegmentID++
 	return meta.CommitState(state)
+}
+
+// dropTornSeal cuts off the index of a segment if the write that sealed it did
+// not complete. That write is the first to exceed the allocated size, so it is
+// the one that fails on a full disk. raft-wal would take the segment as sealed.
+func dropTornSeal(path string, indexStart, entries uint64) (torn bool, err error) {
+	// A frame header has the type in its first byte and the length in its last
+	// four. The index frame has 4 bytes per entry, and is padded to 8.
+	const headerSize = 8
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		return false, err
+	}
+	defer f.Close()
+	var index, commit [headerSize]byte
+	start := int64(indexStart)
+	if _, err := f.ReadAt(index[:], start-headerSize); err != nil {
+		return false, err
+	}
+	length := int64(binary.LittleEndian.Uint32(index[4:]))
+	_, err = f.ReadAt(commit[:], start+(length+7)&^7)
+	if err != nil && err != io.EOF {
+		return false, err
+	}
+	if err == nil && commit[0] == segment.FrameCommit && uint64(length) == 4*entries {
+		return false, nil
+	}
+	return true, errors.Join(f.Truncate(start-headerSize), f.Sync())
 }
