@@ -23,7 +23,7 @@ import (
 // Per-client limits on work in progress.
 const (
 	maxRequests = 1024 // excluding streams and waiting calls
-	maxSteps    = 4096 // steps beyond it wait; renewals are exempt
+	maxSteps    = 2048 // steps beyond it wait; renewals are exempt
 )
 
 // budget counts one client's work in progress.

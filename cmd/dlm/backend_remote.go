@@ -1,0 +1,14 @@
+//go:build !no_remote
+
+package main
+
+import (
+	_ "github.com/go-dlm/dlm/backends/remotelock"
+)
+
+func init() {
+	urlHelp["dlm"] = `  dlm://HOST[:PORT],...                                 dlms:// for TLS
+      Nodes of dlm serve. A host may be an SRV name: _dlm._tcp.example.com.
+      Parameters: token, token_file, timeout.
+      Environment: DLM_AUTH_TOKEN.`
+}

@@ -1,0 +1,98 @@
+//go:build !no_serve
+
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"strconv"
+
+	"github.com/spf13/cobra"
+
+	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
+)
+
+type (
+	clusterJSON struct {
+		ClusterID    string       `json:"cluster_id"`
+		LeaderID     string       `json:"leader_id"`
+		Term         uint64       `json:"term"`
+		Locks        int64        `json:"locks"`
+		Waiters      int64        `json:"waiters"`
+		GrantsPaused int64        `json:"grants_paused_ms"`
+		Members      []memberJSON `json:"members"`
+	}
+	memberJSON struct {
+		ID        string `json:"id"`
+		Name      string `json:"name"`
+		Address   string `json:"address"`
+		Role      string `json:"role"`
+		Reachable bool   `json:"reachable"`
+		Lag       uint64 `json:"lag"`
+		Error     string `json:"error,omitempty"`
+	}
+)
+
+func (c *clusterCLI) status() *cobra.Command {
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use:   "status",
+		Short: "Show the members; exit with 69 if there is no leader",
+		Args:  cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return c.call(cmd, func(ctx context.Context, api clusterAPI) (string, error) {
+				status, err := api.Status(ctx, &dlmv1.StatusRequest{})
+				if err != nil {
+					return "", err
+				}
+				if asJSON {
+					err = writeJSON(c.Out, clusterToJSON(status))
+				} else {
+					err = writeClusterTable(c.Out, status)
+				}
+				if err == nil && status.LeaderId == "" {
+					return "", exitWith(exitStore, "the cluster has no leader")
+				}
+				return "", output(err)
+			})
+		},
+	}
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print a JSON object")
+	return cmd
+}
+
+func memberRole(m *dlmv1.Member) string {
+	switch {
+	case m.Leader:
+		return "leader"
+	case m.Voter:
+		return "follower"
+	}
+	return "non-voter"
+}
+
+func clusterToJSON(s *dlmv1.StatusResponse) clusterJSON {
+	out := clusterJSON{s.ClusterId, s.LeaderId, s.Term, s.Locks, s.Waiters, s.GrantsPaused.AsDuration().Milliseconds(), []memberJSON{}}
+	for _, m := range s.Members {
+		out.Members = append(out.Members, memberJSON{m.Id, m.Name, m.Address, memberRole(m), m.Reachable, m.Lag, m.Error})
+	}
+	return out
+}
+
+func writeClusterTable(w io.Writer, s *dlmv1.StatusResponse) error {
+	fmt.Fprintf(w, "cluster %s: term %d, %d held, %d waiting\n", quote(s.ClusterId), s.Term, s.Locks, s.Waiters)
+	if paused := s.GrantsPaused.AsDuration(); paused > 0 {
+		fmt.Fprintf(w, "grants are paused for %v after a restore\n", round(paused))
+	}
+	t := newTable(w, "NAME", "ID", "PEER ADDRESS", "ROLE", "LAG", "STATE")
+	for _, m := range s.Members {
+		lag, state := strconv.FormatUint(m.Lag, 10), "up"
+		if !m.Reachable {
+			lag, state = "-", "unreachable: "+printable(m.Error)
+		}
+		t.row(cmp.Or(printable(m.Name), "-"), quote(m.Id), cmp.Or(printable(m.Address), "-"), memberRole(m), lag, state)
+	}
+	return t.flush()
+}

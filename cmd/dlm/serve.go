@@ -1,0 +1,77 @@
+//go:build !no_serve
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/signal"
+	"strings"
+	"syscall"
+
+	"github.com/spf13/cobra"
+
+	"github.com/go-dlm/dlm/internal/daemon"
+)
+
+func init() { registerCommand((*app).serveCommand) }
+
+func (a *app) serveCommand() *cobra.Command {
+	var check bool
+	cfg := daemon.NewConfig()
+	cmd := &cobra.Command{
+		Use:   "serve",
+		Short: "Run a lock server with a gRPC and HTTP API",
+		Long: `Run a lock server. Without flags it is one durable node on loopback.
+
+Each flag is also a variable (--max-ttl is DLM_SERVE_MAX_TTL) and a key in the
+--config file (max-ttl). Flags override variables, which override the file.
+
+SIGHUP reloads the clients file and the certificates. SIGTERM drains the node.
+The exit code is 78 for invalid settings and 69 if the server fails.`,
+		Example: `  dlm serve &
+  dlm --backend dlm://127.0.0.1 run backup -- ./backup.sh`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if cmd.Flags().Changed("backend") {
+				return usageError("dlm serve takes --store, not --backend")
+			}
+			if err := cfg.Load(a.LookupEnv); err != nil {
+				for problem := range strings.SplitSeq(err.Error(), "\n") {
+					a.say("%s", problem)
+				}
+				return &exitError{code: exitUnfit}
+			}
+			if !check {
+				return a.serve(cmd.Context(), cfg)
+			}
+			for _, line := range cfg.Summary() {
+				fmt.Fprintln(a.Out, printable(line))
+			}
+			a.say("the settings are valid")
+			return nil
+		},
+	}
+	cmd.Flags().SortFlags = false
+	cmd.Flags().BoolVar(&check, "check", false, "validate and print the settings, then exit")
+	cmd.Flags().AddFlagSet(cfg.Flags)
+	return cmd
+}
+
+func (a *app) serve(ctx context.Context, cfg *daemon.Config) error {
+	ctx, stop := signal.NotifyContext(ctx, syscall.SIGINT, syscall.SIGTERM)
+	defer stop()
+	context.AfterFunc(ctx, stop) // a second signal ends the process at once
+	reload := make(chan os.Signal, 1)
+	signal.Notify(reload, syscall.SIGHUP)
+	defer signal.Stop(reload)
+	switch err := daemon.Run(ctx, cfg, a.Err, reload); {
+	case errors.As(err, new(daemon.SettingError)):
+		return exitWith(exitUnfit, "%w", err)
+	case err != nil:
+		return exitWith(exitStore, "%w", err)
+	}
+	return nil
+}

@@ -1,0 +1,64 @@
+package daemon
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
+	"github.com/go-dlm/dlm/api/dlm/v1/dlmv1connect"
+	"github.com/go-dlm/dlm/backends/raftlock"
+)
+
+// ReadBackupFile verifies a snapshot file.
+func ReadBackupFile(path string) (raftlock.Backup, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return raftlock.Backup{}, err
+	}
+	defer f.Close()
+	backup, err := raftlock.ReadBackup(f)
+	if err != nil {
+		return backup, fmt.Errorf("%s is not a valid snapshot: %w", path, err)
+	}
+	return backup, nil
+}
+
+// SaveSnapshot downloads a snapshot. It replaces the file only with a complete,
+// verified one.
+func SaveSnapshot(ctx context.Context, cluster dlmv1connect.ClusterServiceClient, path string) error {
+	if info, err := os.Lstat(path); err == nil && !info.Mode().IsRegular() {
+		return &fs.PathError{Op: "write", Path: path, Err: errors.New("not a regular file")}
+	}
+	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*.part")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(f.Name())
+	if err := cmp.Or(downloadSnapshot(ctx, cluster, f), f.Sync(), f.Close()); err != nil {
+		return err
+	}
+	if _, err := ReadBackupFile(f.Name()); err != nil {
+		return err
+	}
+	return os.Rename(f.Name(), path)
+}
+
+func downloadSnapshot(ctx context.Context, cluster dlmv1connect.ClusterServiceClient, w io.Writer) error {
+	stream, err := cluster.Snapshot(ctx, &dlmv1.SnapshotRequest{})
+	if err != nil {
+		return err
+	}
+	defer stream.Close()
+	for stream.Receive() {
+		if _, err := w.Write(stream.Msg().Data); err != nil {
+			return err
+		}
+	}
+	return stream.Err()
+}

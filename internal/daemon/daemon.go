@@ -1,0 +1,148 @@
+// Package daemon is `dlm serve`: it reads the settings, opens a Raft node or an
+// external store, and runs the API server over it.
+package daemon
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+
+	"github.com/go-dlm/dlm/backends/raftlock"
+	"github.com/go-dlm/dlm/internal/daemon/server"
+)
+
+const openTimeout = 30 * time.Second
+
+// daemon is one run.
+type daemon struct {
+	*Config
+	api  server.Config
+	node *raftlock.Node // nil over an external store
+}
+
+// Run serves until the context ends or the node fails, and then drains. The
+// configuration must be loaded. Each value from reload rereads the credentials.
+// logs must be safe for concurrent use.
+func Run(ctx context.Context, cfg *Config, logs io.Writer, reload <-chan os.Signal) (err error) {
+	d := &daemon{Config: cfg}
+	if d.api, err = cfg.serverConfig(logs); err != nil {
+		return err
+	}
+	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", cfg.listen)
+	if err != nil {
+		return err
+	}
+	defer listener.Close()
+	if err := d.openStore(ctx); err != nil {
+		return err
+	}
+	defer func() { err = cmp.Or(err, d.closeStore()) }()
+	srv, err := server.New(d.api)
+	if err != nil {
+		return err
+	}
+	defer d.drain(srv)
+
+	stopped := make(chan error, 1)
+	go func() { stopped <- srv.Serve(listener) }()
+	d.api.Logger.Info("serving", "addr", listener.Addr().String(), "store", d.describeStore(),
+		"tls", cfg.tls != nil, "authentication", cfg.auth.Enabled())
+	return d.wait(ctx, stopped, reload)
+}
+
+func (c *Config) serverConfig(logs io.Writer) (api server.Config, err error) {
+	api = server.Config{Auth: c.auth, AllowedHosts: c.allowedHosts, Limits: c.limits, Registry: prometheus.NewRegistry()}
+	api.Registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	if c.tls != nil {
+		api.TLS = c.tls.serverConfig()
+	}
+	if c.insecureListen && len(c.allowedHosts) == 0 {
+		api.AllowedHosts = []string{"*"}
+	}
+	api.Logger, api.Audit, err = c.loggers(logs)
+	return api, err
+}
+
+func (d *daemon) describeStore() string {
+	if d.store != nil {
+		return d.store.String()
+	}
+	return "raft in " + d.raft.Dir
+}
+
+func (d *daemon) openStore(ctx context.Context) (err error) {
+	if d.store != nil {
+		ctx, cancel := context.WithTimeout(ctx, openTimeout)
+		defer cancel()
+		if d.api.Backend, err = d.store.Open(ctx); err != nil {
+			return fmt.Errorf("cannot open %v: %w", d.store, err)
+		}
+		return nil
+	}
+	d.raft.Logger = d.api.Logger
+	if d.node, err = raftlock.Start(d.raft); err != nil {
+		return nameSetting(err)
+	}
+	if d.api.Backend, err = raftlock.New(d.node, &raftlock.Options{LivenessWindow: d.livenessWindow}); err != nil {
+		return errors.Join(err, d.node.Close())
+	}
+	d.api.Cluster = clusterService{d.node}
+	registerRaftMetrics(d.api.Registry, d.node)
+	return nil
+}
+
+func (d *daemon) closeStore() error {
+	err := d.api.Backend.Close()
+	if d.node != nil {
+		err = errors.Join(err, d.node.Close())
+	}
+	return err
+}
+
+func (d *daemon) wait(ctx context.Context, stopped <-chan error, reload <-chan os.Signal) error {
+	var nodeDone <-chan struct{}
+	if d.node != nil {
+		nodeDone = d.node.Done()
+	}
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-nodeDone:
+			return nameSetting(d.node.Err())
+		case err := <-stopped:
+			return err
+		case <-reload:
+			d.reload()
+		}
+	}
+}
+
+func (d *daemon) reload() {
+	err := d.auth.Reload()
+	if d.tls != nil {
+		err = errors.Join(err, d.tls.reload())
+	}
+	if err != nil {
+		d.api.Logger.Error("reload failed; the previous version of each faulty file stays in use", "error", err)
+		return
+	}
+	d.api.Logger.Info("reloaded clients and certificates")
+}
+
+func (d *daemon) drain(srv *server.Server) {
+	d.api.Logger.Info("draining")
+	ctx, cancel := context.WithTimeout(context.Background(), d.drainLimit)
+	defer cancel()
+	if err := srv.Shutdown(ctx); err != nil {
+		d.api.Logger.Warn("closed connections that were still in use after drain-timeout", "error", err)
+	}
+}

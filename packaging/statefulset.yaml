@@ -1,0 +1,99 @@
+# Three nodes on Kubernetes. Untested: this has not been applied to a cluster.
+#
+# Set the image to one built from packaging/Dockerfile, and create a Secret "dlm":
+#   server.crt, server.key  for the DNS name dlm.NAMESPACE.svc
+#   peer.crt, peer.key      for the DNS name dlm-peer, as server and as client
+#   ca.crt, clients.yaml
+# Clients use dlms://dlm.NAMESPACE.svc?ca=ca.crt
+apiVersion: v1
+kind: Service
+metadata:
+  name: dlm
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true # nodes must find each other to become ready
+  selector: {app: dlm}
+  ports:
+    - {name: dlm, port: 7420}
+    - {name: peer, port: 7421}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: dlm
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: dlm}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: dlm
+spec:
+  serviceName: dlm
+  replicas: 3
+  podManagementPolicy: Parallel # a new cluster needs all three nodes
+  selector:
+    matchLabels: {app: dlm}
+  template:
+    metadata:
+      labels: {app: dlm}
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext: {runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app: dlm}
+      containers:
+        - name: dlm
+          image: registry.example.com/dlm
+          args:
+            - serve
+            - --name=$(POD_NAME)
+            - --listen=:7420
+            - --data-dir=/var/lib/dlm/raft
+            - --peer-listen=0.0.0.0:7421
+            - --peer-advertise=$(POD_NAME).dlm:7421
+            - --peers=dlm-0.dlm:7421,dlm-1.dlm:7421,dlm-2.dlm:7421
+            - --peer-cert=/etc/dlm/peer.crt
+            - --peer-key=/etc/dlm/peer.key
+            - --peer-ca=/etc/dlm/ca.crt
+            - --tls-cert=/etc/dlm/server.crt
+            - --tls-key=/etc/dlm/server.key
+            - --clients-file=/etc/dlm/clients.yaml
+            - --log-format=json
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+          readinessProbe:
+            httpGet: {path: /readyz, port: 7420, scheme: HTTPS}
+            timeoutSeconds: 2
+          livenessProbe:
+            httpGet: {path: /healthz, port: 7420, scheme: HTTPS}
+            initialDelaySeconds: 30
+            timeoutSeconds: 5
+          resources:
+            requests: {cpu: 250m, memory: 512Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/dlm}
+            - {name: credentials, mountPath: /etc/dlm, readOnly: true}
+      volumes:
+        - name: credentials
+          secret: {secretName: dlm}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 4Gi}
