@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -137,12 +138,30 @@ func TestRedisFilesOfTLS(t *testing.T) {
 	}
 }
 
+// refusingAddr returns a port that the test owns and on which nothing listens:
+// the local end of a connection.
+func refusingAddr(t *testing.T) string {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { l.Close() })
+	conn, err := net.Dial("tcp", l.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { conn.Close() })
+	return conn.LocalAddr().String()
+}
+
 // Nothing listens there. The client's own messages do not mix with ours.
 func TestRedisUnreachable(t *testing.T) {
 	t.Parallel()
+	addr := refusingAddr(t)
 	for _, store := range []string{
-		"redis://127.0.0.1:1", "redis+cluster://127.0.0.1:1", "redis+sentinel://127.0.0.1:1/m",
-		"redis+quorum://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3",
+		"redis://" + addr, "redis+cluster://" + addr, "redis+sentinel://" + addr + "/m",
+		"redis+quorum://" + addr + "," + refusingAddr(t) + "," + refusingAddr(t),
 	} {
 		t.Run(store, func(t *testing.T) {
 			t.Parallel()
@@ -150,7 +169,7 @@ func TestRedisUnreachable(t *testing.T) {
 			defer cancel()
 			p := startDLM(t, store, "ls")
 			p.expect(69)
-			if p.stdout.Len() > 0 || !isMessage(p.stderr.String(), "redis at 127.0.0.1:1") {
+			if p.stdout.Len() > 0 || !isMessage(p.stderr.String(), addr+": connect: connection refused") {
 				t.Errorf("got %q, %q", &p.stdout, &p.stderr)
 			}
 			if strings.HasPrefix(store, "redis+quorum") {

@@ -32,6 +32,11 @@ func plainError(err error) string {
 	return strings.ReplaceAll(text, context.DeadlineExceeded.Error(), "timed out")
 }
 
+func isTimeout(err error) bool {
+	timeout, ok := errors.AsType[net.Error](err)
+	return ok && timeout.Timeout()
+}
+
 // explain names the cause of a failure; err is nil if no request has finished.
 // Most clients retry internally and report only a timeout, so explain connects
 // to the store's addresses once more to see which step fails.

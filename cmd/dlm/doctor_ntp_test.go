@@ -49,7 +49,13 @@ func ntpServer(t *testing.T, shift time.Duration) string {
 func TestDoctorClock(t *testing.T) {
 	t.Parallel()
 	right, wrong := ntpServer(t, 0), ntpServer(t, time.Hour)
-	const nobody = "127.0.0.1:1"
+	// A connected socket refuses packets from every other peer.
+	conn, err := net.Dial("udp", right)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { conn.Close() })
+	nobody := conn.LocalAddr().String()
 	for _, c := range []struct {
 		name   string
 		args   []string
@@ -71,7 +77,7 @@ func TestDoctorClock(t *testing.T) {
 			"a liar",
 			[]string{"--ntp", right + "," + wrong, "--ntp", nobody},
 			0,
-			[]string{"unknown  local clock  -            unknown: 30m0s behind", "unknown  ntp          " + nobody + "  no valid response: "},
+			[]string{"unknown  local clock  -" + strings.Repeat(" ", len(nobody)+1) + "unknown: 30m0s behind", "unknown  ntp          " + nobody + "  no valid response: "},
 			"",
 		},
 		{"empty", []string{"--ntp", ""}, 64, nil, "--ntp"},

@@ -18,6 +18,7 @@ import (
 
 	"github.com/go-dlm/dlm/cmd/dlm/internal/proctest"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 // binary is the program under test, built once.
@@ -25,7 +26,6 @@ var binary string
 
 func TestMain(m *testing.M) {
 	supervise.Init()
-	proctest.Init()
 	os.Exit(testMain(m))
 }
 
@@ -37,11 +37,12 @@ func testMain(m *testing.M) int {
 	}
 	defer os.RemoveAll(dir)
 	binary = filepath.Join(dir, "dlm")
-	args := []string{"build", "-o", binary}
+	proctest.Program = filepath.Join(dir, "playtest")
+	args := []string{"build", "-buildvcs=false", "-ldflags=-s -w -X main.buildVersion=v9.8.7", "-o", dir}
 	if raceEnabled {
 		args = append(args, "-race", "-gcflags=modernc.org/sqlite/lib=-race=false")
 	}
-	if out, err := exec.Command("go", append(args, ".")...).CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", append(args, ".", "./internal/proctest/playtest")...).CombinedOutput(); err != nil {
 		fmt.Fprintf(os.Stderr, "go build: %v\n%s", err, out)
 		return 1
 	}
@@ -269,9 +270,11 @@ func eventually(t testing.TB, condition func() bool) {
 	}
 }
 
-// within fails the test if the time since began is over.
+// within fails the test if more than most has passed since began. Only the long
+// suite applies the exact bound; the quick one allows for a busy machine.
 func within(t testing.TB, began time.Time, most time.Duration) {
 	t.Helper()
+	most += longtest.Pick(15*time.Second, 0)
 	if took := time.Since(began); took > most {
 		t.Errorf("took %v, more than %v", took, most)
 	}

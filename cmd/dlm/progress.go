@@ -61,7 +61,7 @@ func (t *acquireTrace) Acquire(ctx context.Context, req driver.Request) (driver.
 	t.owner = req.Owner
 	if held, ok := errors.AsType[*driver.HeldError](err); ok {
 		t.state = waitState{holders: strings.Fields(held.Holder), position: held.Position}
-	} else if ctx.Err() == nil {
+	} else if ctx.Err() == nil && !isTimeout(err) {
 		t.lastErr = err
 	}
 	return lease, err

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -31,7 +32,7 @@ func forceRelease(t testing.TB, store, key string) {
 func TestLostByForce(t *testing.T) {
 	t.Parallel()
 	store := newStore(t)
-	h := holdTree(t, store, "k", []string{"--ttl", "6s"}, everybody, family...)
+	h := holdTree(t, store, "k", []string{"--ttl", "9s"}, everybody, family...)
 	forceRelease(t, store, "k")
 	h.says("lost the lock on k")
 	noticed := time.Now()
@@ -48,8 +49,8 @@ func TestLostIsTold(t *testing.T) {
 	t.Parallel()
 	store := newStore(t)
 	mark := filepath.Join(t.TempDir(), "cleaned")
-	p := startDLM(t, store, "run", "--ttl", "6s", "k", "--", "sh", "-c",
-		fmt.Sprintf(`trap 'touch %s; exit 0' TERM; echo ready >&2; sleep 1000 & wait`, mark))
+	p := startDLM(t, store, "run", "--ttl", "9s", "k", "--", "sh", "-c",
+		fmt.Sprintf(`trap ': >%s; exit 0' TERM; echo ready >&2; sleep 1000 & wait`, mark))
 	p.says("ready")
 	forceRelease(t, store, "k")
 	p.expect(79)
@@ -64,7 +65,7 @@ func TestLostForWantOfRenewal(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "locks.db")
 	store := "sqlite://" + path
-	h := holdTree(t, store, "k", []string{"--ttl", "6s"}, everybody, family...)
+	h := holdTree(t, store, "k", []string{"--ttl", "9s"}, everybody, family...)
 	next := queue(t, store, "k")
 	release := lockStore(t, path)
 	h.says("was not renewed in time")
@@ -85,13 +86,13 @@ func TestGrace(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "locks.db")
 	mark := filepath.Join(t.TempDir(), "cleaned")
-	p := startDLM(t, "sqlite://"+path, "run", "--ttl", "4s", "--grace", "2s", "k", "--", "sh", "-c",
-		fmt.Sprintf(`trap 'sleep 0.5; touch %s; exit 0' TERM; echo ready >&2; sleep 1000 & wait`, mark))
+	p := startDLM(t, "sqlite://"+path, "run", "--ttl", "9s", "--grace", "4s", "k", "--", "sh", "-c",
+		fmt.Sprintf(`trap 'sleep 0.5; : >%s; exit 0' TERM; echo ready >&2; sleep 1000 & wait`, mark))
 	p.says("ready")
 	release := lockStore(t, path)
 	p.says("was not renewed in time")
-	p.expect(79)
 	release()
+	p.expect(79)
 	if _, err := os.Stat(mark); err != nil {
 		t.Error(err)
 	}
@@ -101,7 +102,7 @@ func TestGrace(t *testing.T) {
 func TestLostStore(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "locks.db")
-	h := holdTree(t, "sqlite://"+path, "k", []string{"--ttl", "6s"}, everybody, family...)
+	h := holdTree(t, "sqlite://"+path, "k", []string{"--ttl", "9s"}, everybody, family...)
 	for _, suffix := range []string{"", "-wal", "-shm"} {
 		if err := os.Remove(path + suffix); err != nil && !os.IsNotExist(err) {
 			t.Fatal(err)
@@ -116,7 +117,7 @@ func TestLostStore(t *testing.T) {
 func TestKilled(t *testing.T) {
 	t.Parallel()
 	store := newStore(t)
-	h := holdTree(t, store, "k", []string{"--ttl", "6s"}, everybody, family...)
+	h := holdTree(t, store, "k", []string{"--ttl", "9s"}, everybody, family...)
 	next := queue(t, store, "k")
 	h.signal(syscall.SIGKILL)
 	killed := time.Now()
@@ -152,9 +153,13 @@ func TestSupervisorKilled(t *testing.T) {
 func TestStopped(t *testing.T) {
 	t.Parallel()
 	store := newStore(t)
-	h := holdTree(t, store, "k", []string{"--ttl", "6s"}, everybody, family...)
+	h := holdTree(t, store, "k", []string{"--ttl", "9s"}, everybody, family...)
 	next := queue(t, store, "k")
+	// A process that is stopped in the middle of a write would block the file.
+	release := lockStore(t, strings.TrimPrefix(store, "sqlite://"))
 	h.signal(syscall.SIGSTOP)
+	awaitState(t, h.Process.Pid, 'T')
+	release()
 	next.tree.Await("command")
 	if left := h.tree.Living(); len(left) > 0 {
 		t.Errorf("the next holder runs beside %v", left)
@@ -174,7 +179,7 @@ func TestSupervisorStopped(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "locks.db")
 	store := "sqlite://" + path
-	h := holdTree(t, store, "k", []string{"--ttl", "6s"}, everybody, family...)
+	h := holdTree(t, store, "k", []string{"--ttl", "9s"}, everybody, family...)
 	next := queue(t, store, "k")
 	if err := syscall.Kill(h.tree.Parent, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
@@ -195,7 +200,7 @@ func TestSupervisorStopped(t *testing.T) {
 // must not stop the command.
 func TestHandedOver(t *testing.T) {
 	t.Parallel()
-	store := newStore(t) + "?liveness_window=1s"
+	store := newStore(t) + "?liveness_window=8s"
 	first := hold(t, store, "k")
 	second := queue(t, store, "k")
 	third := queue(t, store, "k", "--ttl", "1m")

@@ -17,6 +17,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/go-dlm/dlm/cmd/dlm/internal/proctest"
 )
 
 // CLI5: the exit code is the command's own.
@@ -45,7 +47,7 @@ func TestRunCannotStart(t *testing.T) {
 	store, dir := newStore(t), t.TempDir()
 	file := func(name, content string, mode os.FileMode) string {
 		path := filepath.Join(dir, name)
-		if err := os.WriteFile(path, []byte(content), mode); err != nil {
+		if err := proctest.WriteProgram(path, []byte(content), mode); err != nil {
 			t.Fatal(err)
 		}
 		return path
@@ -307,8 +309,8 @@ func TestRunShared(t *testing.T) {
 func TestRunRenews(t *testing.T) {
 	t.Parallel()
 	store := newStore(t)
-	h := hold(t, store, "k", "--ttl", "4s")
-	w := startDLM(t, store, "run", "--wait", "5s", "k", "--", "true")
+	h := hold(t, store, "k", "--ttl", "9s")
+	w := startDLM(t, store, "run", "--wait", "10s", "k", "--", "true")
 	w.says("waiting")
 	w.expect(75)
 	h.let()
@@ -420,7 +422,7 @@ func awaitOpen(t testing.TB, pid int, path string) {
 func TestRunLeftovers(t *testing.T) {
 	t.Parallel()
 	store := newStore(t)
-	p := holdTree(t, store, "k", []string{"--ttl", "6s"}, []string{"child", "daemon", "command"},
+	p := holdTree(t, store, "k", []string{"--grace", "3s"}, []string{"child", "daemon", "command"},
 		"ignore", "child", "daemon", "ready", "usr1", "exit 3")
 	next := queue(t, store, "k")
 	delete(p.tree.Pids, "command")

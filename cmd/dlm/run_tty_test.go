@@ -244,7 +244,7 @@ func TestTerminalSuspendForTooLong(t *testing.T) {
 	store := newStore(t)
 	term := onTerminal(t, store, "bash", "--norc", "--noprofile", "-i")
 	term.await("$ ")
-	term.write(`$DLM run --ttl 3s k -- sh -c 'echo re""ady; sleep 1000'` + "\n")
+	term.write(`$DLM run --ttl 9s k -- sh -c 'echo re""ady; sleep 1000'` + "\n")
 	term.await("ready")
 	next := queue(t, store, "k")
 	term.write(ctrlZ)

@@ -31,7 +31,7 @@ func testMain(m *testing.M) int {
 	}
 	defer os.RemoveAll(dir)
 	binary = filepath.Join(dir, "dlm")
-	build := exec.Command("go", "build", "-o", binary, ".")
+	build := exec.Command("go", "build", "-buildvcs=false", "-ldflags=-s -w", "-o", binary, ".")
 	build.Dir = filepath.Join("..", "..", "cmd", "dlm")
 	if out, err := build.CombinedOutput(); err != nil {
 		fmt.Fprintf(os.Stderr, "go build: %v\n%s", err, out)
@@ -45,9 +45,14 @@ const patience = time.Minute
 
 // store is a store as dlm is told of it.
 type store struct {
-	url string
-	env []string
+	url            string
+	env            []string
+	sessions       bool // its locks end with the process
+	defaultTimeout bool // do not add the flag patient
 }
+
+// patient keeps a busy machine from looking like a dead store.
+const patient = "--connect-timeout=30s"
 
 // process is a running dlm.
 type process struct {
@@ -64,13 +69,11 @@ type process struct {
 // start starts dlm on a store.
 func (s store) start(t testing.TB, args ...string) *process {
 	t.Helper()
-	cmd := exec.Command(binary, args...)
-	for _, entry := range os.Environ() {
-		if !strings.HasPrefix(entry, "DLM_") {
-			cmd.Env = append(cmd.Env, entry)
-		}
+	if !s.defaultTimeout {
+		args = append([]string{patient}, args...)
 	}
-	cmd.Env = append(append(cmd.Env, "DLM_BACKEND="+s.url), s.env...)
+	cmd := exec.Command(binary, args...)
+	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), "DLM_BACKEND=" + s.url}, s.env...)
 	p := &process{Cmd: cmd, t: t, ended: make(chan struct{})}
 	pipe := func() (r, w *os.File) {
 		r, w, err := os.Pipe()
@@ -219,7 +222,10 @@ func (s store) queue(t testing.TB, key string, flags ...string) *process {
 
 // info is what dlm get says.
 type info struct {
-	Holders []struct{ Owner, Token string }
+	Holders []struct {
+		Owner, Token string
+		Remaining    int64 `json:"remaining_ms"`
+	}
 	Waiters []struct{ Owner string }
 }
 
@@ -246,4 +252,21 @@ func alive(pid int) bool {
 	}
 	_, rest, _ := strings.Cut(string(stat), ") ")
 	return !strings.HasPrefix(rest, "Z")
+}
+
+// fails runs dlm, checks its exit code and message, and returns the message.
+func (s store) fails(t testing.TB, code int, want string, args ...string) string {
+	t.Helper()
+	p := s.start(t, args...)
+	p.says(want)
+	p.expect(code)
+	t.Log(p.said.String())
+	return p.said.String()
+}
+
+func (s store) heldWith(t testing.TB, key, token string) {
+	t.Helper()
+	if i := s.get(t, key); len(i.Holders) != 1 || i.Holders[0].Token != token {
+		t.Errorf("get says %+v, want token %s", i, token)
+	}
 }

@@ -1,6 +1,10 @@
 package cmd_test
 
 import (
+	"net/url"
+	"regexp"
+	"strconv"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -8,24 +12,61 @@ import (
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
-// All commands work on PostgreSQL, with locks in tables and with advisory locks.
+// The scenarios share a server and use different schemas.
 func TestPostgres(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct{ name, query string }{
-		{"tables", "&create_schema=true"},
-		{"advisory", "&create_schema=true&mode=advisory"},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			t.Parallel()
-			testCommands(t, store{url: servers.StartPostgres(t, nil).URL("postgres") + c.query})
-		})
+	dir := socketDir(t)
+	pg := servers.StartPostgres(t, &servers.PostgresConfig{
+		Settings: []string{"unix_socket_directories=" + dir},
+		HBA:      []string{"local all all trust", "host all all 127.0.0.1/32 password"},
+	})
+	pg.MustDo("postgres", "CREATE ROLE worker LOGIN PASSWORD 'pw'")
+	t.Run("schema", func(t *testing.T) { testPostgresSchema(t, pg) })
+	t.Run("URL forms", func(t *testing.T) { testPostgresURLForms(t, pg, dir) })
+	t.Run("holder killed", func(t *testing.T) { testPostgresHolderKilled(t, pg) })
+}
+
+func testPostgresSchema(t *testing.T, pg *servers.Postgres) {
+	admin := func(params string) store { return store{url: pg.URL("postgres") + "&" + params} }
+	worker := func(params string) store { return store{url: pg.URLFor("worker", "pw", "postgres") + "&" + params} }
+
+	admin("schema=a").run(t, 78, "doctor") // and creates nothing
+	admin("schema=a&create_schema=false").fails(t, 69, "dlm schema apply", "run", "k", "true")
+	admin("schema=a").run(t, 0, "schema", "apply")
+	grants := regexp.MustCompile(`GRANT .*;`).FindAllString(worker("schema=a").run(t, 78, "doctor"), -1)
+	pg.MustDo("postgres", strings.Join(grants, "\n"))
+	worker("schema=a").run(t, 0, "run", "k", "true")
+	admin("schema=a").fails(t, 69, "no_such_role", "schema", "apply", "--grant", "no_such_role")
+
+	pg.MustDo("postgres", store{}.run(t, 0, "schema", "print", "--grant", "worker"))
+	worker("mode=table").run(t, 0, "run", "k", "true")
+	worker("mode=advisory").run(t, 0, "run", "k", "true")
+
+	pg.MustDo("postgres", "CREATE TABLE public.keys (id int)")
+	admin("schema=public").fails(t, 69, "keys", "schema", "apply")
+	admin("shema=a").fails(t, 69, "shema", "ls")
+	if out := admin("schema=b&create_schema=true").run(t, 0, "doctor"); !strings.Contains(out, "including doctor, creates") {
+		t.Errorf("doctor says %s", out)
 	}
 }
 
+func testPostgresURLForms(t *testing.T, pg *servers.Postgres, socketDir string) {
+	s, port := withEnv(pg.URL("postgres")+"&schema=u"), strconv.Itoa(pg.Port())
+	s.run(t, 0, "schema", "apply", "--grant", "worker")
+	tcp := "postgresql://worker@" + pg.Addr() + "/postgres?schema=u"
+	sameLocks(t, s,
+		withEnv("postgres:///postgres?schema=u ", "PGHOST=127.0.0.1", "PGPORT="+port, "PGUSER=worker", "PGPASSWORD=pw"),
+		withEnv("postgres:///postgres?schema=u&user=worker&host="+socketDir+"&port="+port),
+		withEnv("postgres://worker@"+url.QueryEscape(socketDir)+":"+port+"/postgres?schema=u"),
+		withEnv("host=127.0.0.1 port="+port+" dbname=postgres user=worker schema=u password='pw'"),
+		withEnv(tcp+"&password=pw&options=-c%20search_path=other&pool_max_conns=1&pgbouncer=true&create_schema=false"),
+		withEnv(tcp+"&password_file="+writeFile(t, "secret", "pw\n")),
+	)
+}
+
 // The advisory lock of a holder that was killed is free at once, whatever its TTL.
-func TestPostgresHolderKilled(t *testing.T) {
-	t.Parallel()
-	s := store{url: servers.StartPostgres(t, nil).URL("postgres") + "&create_schema=true&mode=advisory"}
+func testPostgresHolderKilled(t *testing.T, pg *servers.Postgres) {
+	s := store{url: pg.URL("postgres") + "&create_schema=true&mode=advisory"}
 	p := s.start(t, "run", "--ttl", "1h", "k", "--", "sh", "-c", "echo $$; exec sleep 1000")
 	pid := int(number(t, p.line()))
 	waiter := s.queue(t, "k")

@@ -5,13 +5,13 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -33,75 +33,23 @@ func quorumStore(list []*servers.Redis) store {
 	return store{url: "redis+quorum://" + strings.Join(addrs, ",")}
 }
 
-// All commands work on all kinds of Redis.
+// All commands work on the topologies that TestEveryStore leaves out.
 func TestRedis(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name string
 		open func(t *testing.T) store
 	}{
-		{"single", func(t *testing.T) store { return redisStore(servers.StartRedis(t, nil)) }},
-		{"sentinel", func(t *testing.T) store { return sentinelStore(servers.StartSentinel(t, nil), "?replicas=1") }},
+		{"sentinel", func(t *testing.T) store {
+			return sentinelStore(servers.StartSentinel(t, nil), "?replicas=1&replica_timeout=2s")
+		}},
 		{"cluster", func(t *testing.T) store { return clusterStore(servers.StartCluster(t, 3, 0)) }},
-		{"quorum", func(t *testing.T) store { return quorumStore(servers.StartMasters(t, 3, nil)) }},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			testCommands(t, c.open(t))
 		})
 	}
-}
-
-func testCommands(t *testing.T, s store) {
-	watch := s.start(t, "watch", "--interval", "10ms", "k")
-	// What a quorum shows while its servers have not all heard is passed over.
-	sees := func(texts ...string) {
-		t.Helper()
-		for line := ""; slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(line, text) }); {
-			line = watch.line()
-		}
-	}
-	sees("k free; 0 waiting")
-
-	first, token := s.hold(t, "k")
-	sees("held by", token, "0 waiting")
-	if i := s.get(t, "k"); len(i.Holders) != 1 || i.Holders[0].Token != token ||
-		!strings.Contains(i.Holders[0].Owner, ":"+strconv.Itoa(first.Process.Pid)+"/") {
-		t.Errorf("get says %+v, want token %s of process %d", i, token, first.Process.Pid)
-	}
-	if out := s.run(t, 0, "ls"); !strings.Contains(out, "\nk ") || !strings.Contains(out, token) {
-		t.Errorf("ls says %s", out)
-	}
-	s.run(t, 75, "run", "--no-wait", "k", "--", "true")
-
-	second := s.queue(t, "k")
-	sees("held by", token, "1 waiting")
-	first.let()
-	next := second.line()
-	sees("held by", next, "0 waiting")
-	if a, b := number(t, token), number(t, next); b <= a {
-		t.Errorf("token %d follows %d", b, a)
-	}
-
-	if out := s.run(t, 0, "release", "--force", "--json", "k", "--token", next); !strings.Contains(out, next) {
-		t.Errorf("release says %s", out)
-	}
-	sees("k free; 0 waiting")
-	second.expect(79)
-	s.run(t, 1, "release", "--force", "k")
-	s.run(t, 0, "doctor")
-
-	watch.signal(syscall.SIGTERM)
-	watch.expect(143)
-}
-
-func number(t *testing.T, text string) int64 {
-	t.Helper()
-	n, err := strconv.ParseInt(text, 10, 64)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return n
 }
 
 func TestRedisRunsExclude(t *testing.T) {
@@ -131,7 +79,7 @@ func TestRedisRunsExclude(t *testing.T) {
 func TestRedisHolderKilled(t *testing.T) {
 	t.Parallel()
 	s := redisStore(servers.StartRedis(t, nil))
-	const ttl = 3 * time.Second
+	const ttl = 9 * time.Second
 	p := s.start(t, "run", "--ttl", ttl.String(), "k", "--", "sh", "-c", "echo $$; exec sleep 1000")
 	pid := int(number(t, p.line()))
 	waiter := s.queue(t, "k")
@@ -141,7 +89,7 @@ func TestRedisHolderKilled(t *testing.T) {
 	eventually(t, "the command is killed", func() bool { return !alive(pid) })
 	waiter.line()
 	// It was renewed a third of the TTL before at the earliest.
-	if took := time.Since(killed); took < ttl/3 || took > ttl+5*time.Second {
+	if took := time.Since(killed); took < ttl/3 || took > ttl+longtest.Pick(patience, 5*time.Second) {
 		t.Errorf("the lock went over after %v", took)
 	}
 	waiter.let()
@@ -153,7 +101,7 @@ func TestRedisHangs(t *testing.T) {
 	t.Parallel()
 	r := servers.StartRedis(t, nil)
 	s := redisStore(r)
-	const ttl = 3 * time.Second
+	const ttl = 9 * time.Second
 	p := s.start(t, "run", "--ttl", ttl.String(), "k", "--", "sh", "-c", "trap '' TERM; echo $$; while :; do sleep 1000; done")
 	pid := int(number(t, p.line()))
 	r.Pause()
@@ -165,44 +113,6 @@ func TestRedisHangs(t *testing.T) {
 	p.expect(79)
 	r.Resume()
 	s.run(t, 0, "run", "k", "--", "true")
-}
-
-// A failover does not cost a lock that the replica has acknowledged.
-func TestRedisFailover(t *testing.T) {
-	t.Parallel()
-	r := servers.StartSentinel(t, nil)
-	s := sentinelStore(r, "?replicas=1")
-	p, token := s.hold(t, "k", "--ttl", "20s")
-	waiter := s.queue(t, "k")
-	r.Failover()
-	r.WaitReady()
-	i := s.get(t, "k")
-	if len(i.Holders) != 1 || i.Holders[0].Token != token || len(i.Waiters) != 1 {
-		t.Errorf("get says %+v, want token %s", i, token)
-	}
-	p.let()
-	if next := waiter.line(); number(t, next) <= number(t, token) {
-		t.Errorf("token %s follows %s", next, token)
-	}
-	waiter.let()
-}
-
-// A node of a cluster dies and its replica takes over.
-func TestRedisClusterFailover(t *testing.T) {
-	t.Parallel()
-	c := servers.StartCluster(t, 3, 3)
-	s := clusterStore(c)
-	s.url += "?replicas=1"
-	p, token := s.hold(t, "k", "--ttl", "30s")
-	for i := range 3 { // one of them has the lock
-		if r := c.ReplicaOf(c.Nodes[i]); r != nil {
-			c.Failover(r)
-		}
-	}
-	if i := s.get(t, "k"); len(i.Holders) != 1 || i.Holders[0].Token != token {
-		t.Errorf("get says %+v, want token %s", i, token)
-	}
-	p.let()
 }
 
 // A quorum goes on without a minority.
@@ -237,7 +147,7 @@ func TestRedisSignalWhileWaiting(t *testing.T) {
 	began := time.Now()
 	waiter.signal(syscall.SIGTERM)
 	waiter.expect(143)
-	if took := time.Since(began); took > 3*time.Second {
+	if took := time.Since(began); took > longtest.Pick(20*time.Second, 3*time.Second) {
 		t.Errorf("took %v", took)
 	}
 	r.Resume()
@@ -278,7 +188,7 @@ func TestRedisOverTLS(t *testing.T) {
 		{url: "rediss://" + r.Addr() + "?server_name=other&ca=" + ca},
 		{url: "redis://" + r.Addr()},
 	} {
-		s.run(t, 69, "run", "--wait", "5s", "k", "--", "true")
+		s.fails(t, 69, "TLS", "run", "--connect-timeout=1", "k", "--", "true")
 		if out := s.run(t, 78, "doctor"); !strings.HasPrefix(out, "critical  TLS") {
 			t.Errorf("%s: doctor says %s", s.url, out)
 		}

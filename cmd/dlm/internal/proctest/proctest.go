@@ -24,6 +24,9 @@ import (
 // marker is the first argument of a test binary that plays a command.
 const marker = "proctest"
 
+// Program plays the commands. It must call [Init].
+var Program = os.Args[0]
+
 // Init must be the first thing that TestMain does. It returns, unless this
 // process plays a command.
 func Init() {
@@ -87,7 +90,7 @@ func (tr *Tree) NoMore() { tr.once.Do(func() { tr.open.Close() }) }
 //	root     become another user, if the file has the set-user-ID bit
 //	stay     live on
 func (tr *Tree) Args(behaviours ...string) []string {
-	return append([]string{os.Args[0], marker, tr.path}, behaviours...)
+	return append([]string{Program, marker, tr.path}, behaviours...)
 }
 
 // Await waits until the processes with these names are ready.
@@ -201,4 +204,12 @@ func play(pipe string, behaviours []string) {
 			panic("unknown behaviour " + b)
 		}
 	}
+}
+
+// WriteProgram writes a file that a test will execute. A fork by a parallel test
+// would inherit the open file and make that fail with ETXTBSY.
+func WriteProgram(path string, data []byte, mode os.FileMode) error {
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
+	return os.WriteFile(path, data, mode)
 }

@@ -54,7 +54,7 @@ func TestStartFails(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	for name, content := range map[string]string{"data": "data", "interpreter": "#!/no/such/interpreter\n"} {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o755); err != nil {
+		if err := proctest.WriteProgram(filepath.Join(dir, name), []byte(content), 0o755); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -139,16 +139,16 @@ func TestReschedule(t *testing.T) {
 	t.Parallel()
 	r := runTree(t, order{}, []string{"command"}, "ignore", "ready", "usr1", "ready", "stay")
 	began := supervise.Now()
-	r.tell(`{"Term":1000000000,"Kill":1000000000}`)
+	r.tell(`{"Term":3000000000,"Kill":3000000000}`)
 	r.reachesShim()
 	r.tell(`{}`)
 	// The old schedule passes.
-	time.Sleep(began.Add(1100 * time.Millisecond).Sub(supervise.Now()))
+	time.Sleep(began.Add(3100 * time.Millisecond).Sub(supervise.Now()))
 	r.tell(`{"Term":1000000}`)
 	r.expect("ending")
 	r.tell(`{}`)
 	r.tell(`{"Kill":1000000}`)
-	if n := r.expect("exited", "done"); n.At.Sub(began) < 1100*time.Millisecond {
+	if n := r.expect("exited", "done"); n.At.Sub(began) < 3100*time.Millisecond {
 		t.Errorf("ended by a schedule that had been replaced")
 	}
 }
@@ -228,11 +228,11 @@ func TestShimStoppedAndContinued(t *testing.T) {
 	t.Parallel()
 	r := runTree(t, order{}, []string{"command"}, "ready", "usr1", "ready", "usr1", "exit 9")
 	began := supervise.Now()
-	r.tell(`{"Term":1000000000,"Kill":1000000000}`)
+	r.tell(`{"Term":3000000000,"Kill":3000000000}`)
 	r.reachesShim()
 	r.kill(r.Parent, syscall.SIGSTOP)
 	r.tell(`{}`)
-	time.Sleep(began.Add(1100 * time.Millisecond).Sub(supervise.Now()))
+	time.Sleep(began.Add(3100 * time.Millisecond).Sub(supervise.Now()))
 	r.kill(r.Parent, syscall.SIGCONT)
 	r.tell("signal 10")
 	if n := r.expect("exited"); n.Code != 9 {
@@ -246,7 +246,7 @@ func TestCallerStopped(t *testing.T) {
 	t.Parallel()
 	linuxOnly(t)
 	r := runTree(t, order{}, everybody, "ignore", "child", "orphan", "daemon", "ready", "usr1", "ready", "stay")
-	r.tell(`{"Term":1000000000,"Kill":1100000000}`)
+	r.tell(`{"Term":3000000000,"Kill":3100000000}`)
 	r.reachesShim()
 	r.kill(r.cmd.Process.Pid, syscall.SIGSTOP)
 	r.Gone()
@@ -285,7 +285,7 @@ func TestStuck(t *testing.T) {
 	}
 	plain, rooted := filepath.Join(dir, "plain"), filepath.Join(dir, "rooted")
 	// The other one must be able to get there.
-	err = errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.Chmod(dir, 0o755), os.WriteFile(plain, program, 0o755), os.WriteFile(rooted, program, 0o755),
+	err = errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.Chmod(dir, 0o755), proctest.WriteProgram(plain, program, 0o755), proctest.WriteProgram(rooted, program, 0o755),
 		os.Chmod(rooted, 0o755|os.ModeSetuid))
 	if err != nil {
 		t.Fatal(err)

@@ -1,0 +1,35 @@
+package dlmurl_test
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"os"
+	"time"
+
+	"github.com/go-dlm/dlm/dlmurl"
+)
+
+// The program must also import each backend that its URLs may name:
+//
+//	import _ "github.com/go-dlm/dlm/backends/redislock"
+func ExampleOpen() {
+	ctx := context.Background()
+	m, err := dlmurl.Open(ctx, os.Getenv("DLM_BACKEND"), nil)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer m.Close(ctx)
+	lock, err := m.AcquireLock(ctx, "report", 30*time.Second)
+	if err != nil {
+		log.Print(err)
+		return
+	}
+	defer lock.Release(ctx)
+	fmt.Println("fencing token:", lock.Token)
+}
+
+func ExampleRedact() {
+	fmt.Println(dlmurl.Redact("redis://app:hunter2@host/0"))
+	// Output: redis://app:xxxxx@host/0
+}

@@ -1,0 +1,61 @@
+package cmd_test
+
+import (
+	"net"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/go-dlm/dlm/internal/longtest"
+	"github.com/go-dlm/dlm/tests/servers"
+)
+
+func TestDefaultConnectTimeout(t *testing.T) {
+	t.Parallel()
+	for scheme, cause := range map[string]string{"redis": "does not respond", "rediss": "TLS handshake with"} {
+		t.Run(scheme, func(t *testing.T) {
+			t.Parallel()
+			r := servers.StartRedis(t, nil)
+			if scheme == "redis" {
+				r.Pause()
+			}
+			began := time.Now()
+			s := store{url: scheme + "://" + r.Addr(), defaultTimeout: true}
+			msg := s.fails(t, 69, cause, "run", "--no-wait", "k", "--", "true")
+			if !strings.Contains(msg, "redis at "+r.Addr()+" timed out after 5s") || time.Since(began) > longtest.Pick(25*time.Second, 8*time.Second) {
+				t.Errorf("after %v: %s", time.Since(began), msg)
+			}
+		})
+	}
+}
+
+func TestSilentServer(t *testing.T) {
+	t.Parallel()
+	l, err := net.Listen("tcp", "127.0.0.1:0") // never accepts
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { l.Close() })
+	addr := l.Addr().String()
+	for _, form := range []string{"redis://*", "etcd://*", "etcd://u:p@*", "consul://*", "zk://*", "postgres://*/d"} {
+		t.Run(form, func(t *testing.T) {
+			t.Parallel()
+			s := store{url: strings.Replace(form, "*", addr, 1)}
+			s.fails(t, 69, addr+" timed out after 200ms", "run", "--connect-timeout=0.2", "k", "true")
+			s.fails(t, 69, addr, "ls", "--connect-timeout=0.2")
+			if strings.Contains(form, "@") {
+				return // authentication fails before doctor can check anything
+			}
+			if out := s.run(t, 78, "doctor", "--connect-timeout=0.2"); !strings.Contains(out, addr) {
+				t.Errorf("doctor says %s", out)
+			}
+		})
+	}
+}
+
+func TestConnectTimeoutDoesNotLimitWaiting(t *testing.T) {
+	t.Parallel()
+	s := redisStore(servers.StartRedis(t, nil))
+	s.run(t, 0, "acquire", "--ttl", "1h", "k")
+	s.fails(t, 75, "after waiting 6s", "run", "--connect-timeout=5", "-w", "6", "k", "true")
+}
