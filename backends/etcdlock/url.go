@@ -1,6 +1,7 @@
 package etcdlock
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"strings"
@@ -83,7 +84,10 @@ func openURL(ctx context.Context, cfg clientv3.Config, opts *Options) (driver.Ba
 	interrupted := !stop()
 	if err != nil {
 		cancel()
-		return nil, errors.Join(ctx.Err(), err)
+		if err = cmp.Or(ctx.Err(), err); errors.Is(err, context.DeadlineExceeded) {
+			err = &driver.UnreachableError{Err: err}
+		}
+		return nil, err
 	}
 	closeClient := func() error {
 		defer cancel()
@@ -95,6 +99,7 @@ func openURL(ctx context.Context, cfg clientv3.Config, opts *Options) (driver.Ba
 	if interrupted {
 		return nil, errors.Join(ctx.Err(), closeClient())
 	}
+	EnableTokenRefresh(client)
 	b, err := New(client, opts)
 	return storeurl.Adopt(b, err, closeClient)
 }

@@ -80,7 +80,7 @@ func (g fileGroup) checkDir(dir string) error {
 	}
 	if groupID(info) != g.id || info.Mode()&(groupDirMode|os.ModeSticky) != groupDirMode {
 		return unusable("directory %s is not shared with group %s; keep the file in a directory of its own, "+
-			"made with: install -d -g %[2]s -m 2770 DIRECTORY", dir, g.name)
+			"made with: install -d -g %s -m 2770 DIRECTORY", dir, g.name, g.name)
 	}
 	return nil
 }
@@ -97,8 +97,8 @@ func (g fileGroup) checkMode(path string, file os.FileInfo) error {
 		return unusable("%s can be written by other users (mode %#o); to share it, add ?group=NAME to the URL "+
 			"(Options.Group in Go)", path, perm)
 	case g.name != "" && (groupID(file) != g.id || closedToGroup):
-		return unusable("%s is not shared with group %s; run chgrp %[2]s and chmod 660 on it and on its -wal and -shm files",
-			path, g.name)
+		return unusable("%s is not shared with group %s; run chgrp %s and chmod 660 on it and on its -wal and -shm files",
+			path, g.name, g.name)
 	}
 	return nil
 }

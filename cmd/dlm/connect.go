@@ -12,6 +12,7 @@ import (
 
 const (
 	defaultConnectTimeout = 5 * time.Second
+	failoverAllowance     = 20 * time.Second
 	minConnectTimeout     = time.Millisecond
 	maxConnectTimeout     = 24 * time.Hour
 	// closePatience bounds closing a manager.
@@ -81,8 +82,41 @@ func unavailable(ctx context.Context, store *dlmurl.Store, err error) error {
 	return exitWith(exitStore, "cannot use %v: %s", store, explain(ctx, store, err))
 }
 
-// timedOut describes a store that did not respond within --connect-timeout.
-// lastErr is the last failed request, or nil.
-func (a *app) timedOut(ctx context.Context, store *dlmurl.Store, lastErr error) string {
-	return fmt.Sprintf("%v timed out after %v (--connect-timeout): %s", store, a.connectTimeout, explain(ctx, store, lastErr))
+// noResponseError reports that --connect-timeout has passed.
+type noResponseError struct{ after time.Duration }
+
+func (e noResponseError) Error() string {
+	return fmt.Sprintf("timed out after %v (--connect-timeout)", e.after)
+}
+
+// describe adds the address and the cause. lastErr is the last failed request,
+// or nil.
+func (e noResponseError) describe(ctx context.Context, store *dlmurl.Store, lastErr error) string {
+	return fmt.Sprintf("%v %v: %s", store, e, explain(ctx, store, lastErr))
+}
+
+// connectTimer calls expired when --connect-timeout has passed, unless stop is
+// called first. Clients try their servers in turn, so the default is extended
+// while one of several servers accepts connections.
+func (a *app) connectTimer(ctx context.Context, store *dlmurl.Store, expired func(error)) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	canFailOver := len(store.Addrs) > 1 && !a.globals.Changed("connect-timeout")
+	sleep := func(d time.Duration) bool {
+		select {
+		case <-time.After(d):
+		case <-ctx.Done():
+		}
+		return ctx.Err() == nil
+	}
+	go func() {
+		limit := a.connectTimeout
+		if sleep(limit) && canFailOver && len(probeAll(ctx, store)) < len(store.Addrs) {
+			limit += failoverAllowance
+			sleep(failoverAllowance)
+		}
+		if ctx.Err() == nil {
+			expired(noResponseError{limit})
+		}
+	}()
+	return cancel
 }

@@ -44,15 +44,7 @@ func explain(ctx context.Context, store *dlmurl.Store, err error) string {
 	if errors.Is(err, dlm.ErrInvalid) {
 		return plainError(err) // the server responded
 	}
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	causes := make([]string, len(store.Addrs))
-	var wg sync.WaitGroup
-	for i, addr := range store.Addrs {
-		wg.Go(func() { causes[i] = probeAddr(ctx, store, addr) })
-	}
-	wg.Wait()
-	causes = slices.DeleteFunc(causes, func(cause string) bool { return cause == "" })
+	causes := probeAll(ctx, store)
 	switch {
 	case len(causes) > 0 && len(causes) == len(store.Addrs):
 	case err != nil:
@@ -63,6 +55,19 @@ func explain(ctx context.Context, store *dlmurl.Store, err error) string {
 		causes = append(causes, "the server accepts connections but does not respond")
 	}
 	return strings.Join(causes, "; ")
+}
+
+// probeAll returns one cause for each address that cannot be connected to.
+func probeAll(ctx context.Context, store *dlmurl.Store) []string {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	causes := make([]string, len(store.Addrs))
+	var wg sync.WaitGroup
+	for i, addr := range store.Addrs {
+		wg.Go(func() { causes[i] = probeAddr(ctx, store, addr) })
+	}
+	wg.Wait()
+	return slices.DeleteFunc(causes, func(cause string) bool { return cause == "" })
 }
 
 // probeAddr describes what is wrong with the connection to addr, or returns "".

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -74,20 +73,21 @@ Locks depend on that clock only if Redis or PostgreSQL runs on this machine.`,
 func (a *app) checkStore(ctx context.Context, store *dlmurl.Store, m *dlm.Manager) ([]dlm.Finding, error) {
 	checkCtx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	timer := time.AfterFunc(a.connectTimeout, func() { cancel(errNoResponse) })
-	defer timer.Stop()
+	stopTimer := a.connectTimer(ctx, store, cancel)
+	defer stopTimer()
 	go func() {
 		if _, err := m.GetLock(checkCtx, "dlm-doctor"); err == nil || errors.Is(err, dlm.ErrInvalid) {
-			timer.Stop()
+			stopTimer()
 		}
 	}()
 	findings, err := m.Check(checkCtx)
+	timeout, timedOut := errors.AsType[noResponseError](context.Cause(checkCtx))
 	switch {
 	case errors.Is(err, errors.ErrUnsupported):
 		a.say("%v is usable and has no settings to check", store)
-	case errors.Is(context.Cause(checkCtx), errNoResponse):
+	case timedOut:
 		findings = []dlm.Finding{{
-			Check: "connection", Severity: dlm.SeverityCritical, Detail: a.timedOut(ctx, store, nil),
+			Check: "connection", Severity: dlm.SeverityCritical, Detail: timeout.describe(ctx, store, nil),
 			Fix: "check the URL and the server; a longer --connect-timeout may show more findings",
 		}}
 	case err != nil:

@@ -27,7 +27,7 @@ dlm run --no-wait.`,
 				if err != nil {
 					return err
 				}
-				info.Key = a.redact(info.Key)
+				info.Key = redactKey(info.Key)
 				if asJSON {
 					return output(writeJSON(a.Out, lockToJSON(info)))
 				}

@@ -2,12 +2,24 @@ package main
 
 import (
 	"io"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/go-dlm/dlm/dlmurl"
 )
+
+var passwordKeyword = regexp.MustCompile(`(^|\s)(ssl)?password\s*=`)
+
+// redactKey hides the secrets of a store URL that was given as a key. Other keys,
+// including other URLs, are data and stay as they are.
+func redactKey(key string) string {
+	if isStoreURL(key) || passwordKeyword.MatchString(key) {
+		return dlmurl.Redact(key)
+	}
+	return key
+}
 
 // redact hides the secrets of URLs that appear anywhere on the command line. A
 // URL in the wrong position is echoed as a key, a command or a flag value.
@@ -16,7 +28,7 @@ func (a *app) redact(text string) string {
 		if strings.HasPrefix(arg, "-") {
 			_, arg, _ = strings.Cut(arg, "=")
 		}
-		if !strings.Contains(arg, "://") && !strings.Contains(arg, "password") {
+		if !strings.Contains(arg, "://") && !passwordKeyword.MatchString(arg) {
 			continue
 		}
 		if safe := dlmurl.Redact(arg); safe != arg {

@@ -72,7 +72,7 @@ func (a *app) forceRelease(ctx context.Context, m *dlm.Manager, key string, toke
 			quote(key), h.Token, quote(h.Owner), h.Mode, round(h.Held), remaining(h))
 	}
 	if asJSON {
-		if err := writeJSON(a.Out, removedJSON{key, holdersToJSON(removed)}); err != nil {
+		if err := writeJSON(a.Out, removedJSON{redactKey(key), holdersToJSON(removed)}); err != nil {
 			return output(err)
 		}
 	}

@@ -97,9 +97,9 @@ func (r *request) acquire(parent context.Context) error {
 	}
 	cancel()
 	withdrawal := time.After(withdrawTimeout)
-	if errors.Is(err, errNoResponse) {
+	if timeout, ok := errors.AsType[noResponseError](err); ok {
 		_, _, lastErr := r.trace.snapshot()
-		err = exitWith(exitStore, "%s", r.app.timedOut(parent, r.store, lastErr))
+		err = exitWith(exitStore, "%s", timeout.describe(parent, r.store, lastErr))
 	}
 	select {
 	case <-done:
@@ -111,24 +111,23 @@ func (r *request) acquire(parent context.Context) error {
 	return err
 }
 
-var errNoResponse = errors.New("no response within --connect-timeout")
-
 // await shows progress until done is closed, or returns a reason to give up.
 func (r *request) await(ctx context.Context, done <-chan struct{}) error {
-	var noResponse <-chan time.Time
+	expired, stopTimer := make(chan error, 1), func() {}
 	// A busy file is worth waiting for, unless the user has set a limit.
 	if r.store.File == "" || r.app.globals.Changed("connect-timeout") {
-		noResponse = time.After(r.app.connectTimeout)
+		stopTimer = r.app.connectTimer(ctx, r.store, func(err error) { expired <- err })
 	}
+	defer stopTimer()
 	states := make(chan waitState)
 	for {
 		select {
 		case <-done:
 			return nil
-		case <-noResponse:
-			return errNoResponse
+		case err := <-expired:
+			return err
 		case <-r.queued:
-			noResponse = nil
+			stopTimer()
 			go r.monitor(ctx, states)
 		case state := <-states:
 			if r.waitsForItself(state) {

@@ -55,7 +55,7 @@ func TestMisplacedURLIsRedacted(t *testing.T) {
 	for _, url := range []string{"redis://u:S3CRET@host", `redis://u:S3CRET "/'S3CRET@host`, "consul://h?token=S3CRET", "host=h password='a S3CRET'"} {
 		for _, line := range []string{
 			"*", "doctor *", "-backend=* ls", "-backend * ls", "ls --backend*", "ls --json=*", "ls *", "get *", "get --json *",
-			"help *", "release --force *", "extend *", "run k -w * true", "schema apply *", "completion *",
+			"help *", "release --force --json *", "extend *", "run k -w * true", "schema apply *", "completion *",
 		} {
 			args := strings.Fields(line)
 			for i := range args {
@@ -64,6 +64,11 @@ func TestMisplacedURLIsRedacted(t *testing.T) {
 			if _, out, msg := call(t.Context(), env, args...); strings.Contains(out+msg, "S3CRET") {
 				t.Errorf("%q: %s%s", args, out, msg)
 			}
+		}
+	}
+	for _, key := range []string{"password:reset:a@example.com", "https://example.com/@a"} {
+		if got := get(t, env["DLM_BACKEND"], key).Key; got != key {
+			t.Errorf("key %q is shown as %q", key, got)
 		}
 	}
 	if code, _, msg := call(t.Context(), env, "doctor", "redis://u:p@host"); code != 64 || !isMessage(msg, "write --backend URL") {

@@ -87,7 +87,7 @@ func fingerprint(info *dlm.LockInfo) string {
 }
 
 func (a *app) printChange(info *dlm.LockInfo, asJSON bool) error {
-	info.Key = a.redact(info.Key)
+	info.Key = redactKey(info.Key)
 	now := time.Now().UTC().Format("2006-01-02T15:04:05.000Z")
 	if asJSON {
 		out := lockToJSON(info)

@@ -29,14 +29,26 @@ func TestDefaultConnectTimeout(t *testing.T) {
 	}
 }
 
-func TestSilentServer(t *testing.T) {
-	t.Parallel()
-	l, err := net.Listen("tcp", "127.0.0.1:0") // never accepts
+// silentAddr returns the address of a server that never responds.
+func silentAddr(t *testing.T) string {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { l.Close() })
-	addr := l.Addr().String()
+	return l.Addr().String()
+}
+
+func TestDefaultConnectTimeoutAllowsFailover(t *testing.T) {
+	t.Parallel()
+	s := store{url: "consul://" + silentAddr(t) + "," + servers.StartConsul(t, nil).Addr(), defaultTimeout: true}
+	s.run(t, 0, "run", "k", "true")
+}
+
+func TestSilentServer(t *testing.T) {
+	t.Parallel()
+	addr := silentAddr(t)
 	for _, form := range []string{"redis://*", "etcd://*", "etcd://u:p@*", "consul://*", "zk://*", "postgres://*/d"} {
 		t.Run(form, func(t *testing.T) {
 			t.Parallel()

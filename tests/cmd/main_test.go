@@ -260,7 +260,6 @@ func (s store) fails(t testing.TB, code int, want string, args ...string) string
 	p := s.start(t, args...)
 	p.says(want)
 	p.expect(code)
-	t.Log(p.said.String())
 	return p.said.String()
 }
 

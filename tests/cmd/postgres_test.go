@@ -43,7 +43,7 @@ func testPostgresSchema(t *testing.T, pg *servers.Postgres) {
 	worker("mode=advisory").run(t, 0, "run", "k", "true")
 
 	pg.MustDo("postgres", "CREATE TABLE public.keys (id int)")
-	admin("schema=public").fails(t, 69, "keys", "schema", "apply")
+	admin("schema=public").fails(t, 69, `"public"."keys" already exists`, "schema", "apply")
 	admin("shema=a").fails(t, 69, "shema", "ls")
 	if out := admin("schema=b&create_schema=true").run(t, 0, "doctor"); !strings.Contains(out, "including doctor, creates") {
 		t.Errorf("doctor says %s", out)
