@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log"
-	"os"
 	"time"
 
 	"github.com/go-dlm/dlm/dlmurl"
@@ -12,10 +11,10 @@ import (
 
 // The program must also import each backend that its URLs may name:
 //
-//	import _ "github.com/go-dlm/dlm/backends/redislock"
+//	import _ "github.com/go-dlm/dlm/backends/sqlitelock"
 func ExampleOpen() {
 	ctx := context.Background()
-	m, err := dlmurl.Open(ctx, os.Getenv("DLM_BACKEND"), nil)
+	m, err := dlmurl.Open(ctx, "sqlite:///var/lib/app/locks.db", nil)
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -26,7 +25,8 @@ func ExampleOpen() {
 		return
 	}
 	defer lock.Release(ctx)
-	fmt.Println("fencing token:", lock.Token)
+	fmt.Println("holding", lock.Key)
+	// Output: holding report
 }
 
 func ExampleRedact() {

@@ -143,7 +143,7 @@ func TestUnusableFiles(t *testing.T) {
 		{"root folder", func(*testing.T, string) (string, error) { return "/..", nil }, "names a directory"},
 		{"below a file", func(_ *testing.T, path string) (string, error) {
 			return path + "/locks.db", write(path, "", 0o600)
-		}, "cannot make the folder"},
+		}, "cannot make the directory"},
 		{"symbolic link", func(t *testing.T, path string) (string, error) {
 			return path, errors.Join(valid(t, path+".real"), os.Symlink(path+".real", path))
 		}, "symbolic link"},

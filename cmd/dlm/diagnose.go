@@ -3,13 +3,16 @@ package main
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"regexp"
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/go-dlm/dlm"
@@ -47,6 +50,8 @@ func explain(ctx context.Context, store *dlmurl.Store, err error) string {
 	causes := probeAll(ctx, store)
 	switch {
 	case len(causes) > 0 && len(causes) == len(store.Addrs):
+	case store.TLS == nil && (errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)):
+		causes = append(causes, "the server closed the connection ("+plainError(err)+"); check whether it requires TLS")
 	case err != nil:
 		causes = append(causes, plainError(err))
 	case store.File != "":
@@ -72,6 +77,9 @@ func probeAll(ctx context.Context, store *dlmurl.Store) []string {
 
 // probeAddr describes what is wrong with the connection to addr, or returns "".
 func probeAddr(ctx context.Context, store *dlmurl.Store, addr string) string {
+	if strings.HasPrefix(addr, "_") {
+		return "" // an SRV name, which only the backend resolves
+	}
 	network := "tcp"
 	if strings.HasPrefix(addr, "/") {
 		network = "unix"
@@ -86,7 +94,8 @@ func probeAddr(ctx context.Context, store *dlmurl.Store, addr string) string {
 	}
 	config := store.TLS.Clone()
 	if config == nil {
-		config = &tls.Config{MinVersion: tls.VersionTLS12}
+		// Any certificate proves TLS, so skip the slow loading of the system's CAs.
+		config = &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: x509.NewCertPool()}
 	}
 	if config.ServerName == "" {
 		config.ServerName, _, _ = net.SplitHostPort(addr)

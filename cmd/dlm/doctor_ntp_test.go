@@ -50,7 +50,7 @@ func TestDoctorClock(t *testing.T) {
 	t.Parallel()
 	right, wrong := ntpServer(t, 0), ntpServer(t, time.Hour)
 	// A connected socket refuses packets from every other peer.
-	conn, err := net.Dial("udp", right)
+	conn, err := new(net.Dialer).DialContext(t.Context(), "udp", right)
 	if err != nil {
 		t.Fatal(err)
 	}

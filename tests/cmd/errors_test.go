@@ -32,7 +32,7 @@ func TestDefaultConnectTimeout(t *testing.T) {
 // silentAddr returns the address of a server that never responds.
 func silentAddr(t *testing.T) string {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -42,7 +42,9 @@ func silentAddr(t *testing.T) string {
 
 func TestDefaultConnectTimeoutAllowsFailover(t *testing.T) {
 	t.Parallel()
-	s := store{url: "consul://" + silentAddr(t) + "," + servers.StartConsul(t, nil).Addr(), defaultTimeout: true}
+	healthy := servers.StartConsul(t, nil).Addr()
+	store{url: "consul://" + healthy}.run(t, 0, "run", "k", "true") // a cluster that is already in use
+	s := store{url: "consul://" + silentAddr(t) + "," + healthy, defaultTimeout: true}
 	s.run(t, 0, "run", "k", "true")
 }
 

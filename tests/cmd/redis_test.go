@@ -188,7 +188,7 @@ func TestRedisOverTLS(t *testing.T) {
 		{url: "rediss://" + r.Addr() + "?server_name=other&ca=" + ca},
 		{url: "redis://" + r.Addr()},
 	} {
-		s.fails(t, 69, "TLS", "run", "--connect-timeout=1", "k", "--", "true")
+		s.fails(t, 69, "TLS", "run", "--connect-timeout=3", "k", "--", "true")
 		if out := s.run(t, 78, "doctor"); !strings.HasPrefix(out, "critical  TLS") {
 			t.Errorf("%s: doctor says %s", s.url, out)
 		}

@@ -1,6 +1,7 @@
 package cmd_test
 
 import (
+	"errors"
 	"io"
 	"net"
 	"os"
@@ -19,16 +20,12 @@ func writeFile(t *testing.T, name, content string) string {
 	return path
 }
 
-// socketDir returns a short path in which a server that runs as another user can
+// socketDir returns a directory in which a server that runs as another user can
 // create its socket.
 func socketDir(t *testing.T) string {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "dlm-")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { os.RemoveAll(dir) })
-	if err := os.Chmod(dir, 0o777|os.ModeSticky); err != nil {
+	dir := t.TempDir()
+	if err := errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.Chmod(dir, 0o777|os.ModeSticky)); err != nil {
 		t.Fatal(err)
 	}
 	return dir
@@ -87,7 +84,7 @@ func TestConsulURLForms(t *testing.T) {
 // socketTo returns a Unix socket that forwards to a test server.
 func socketTo(t *testing.T, addr string) string {
 	t.Helper()
-	l, err := net.Listen("unix", socketDir(t)+"/s")
+	l, err := new(net.ListenConfig).Listen(t.Context(), "unix", socketDir(t)+"/s")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -98,7 +95,7 @@ func socketTo(t *testing.T, addr string) string {
 	}
 	go func() {
 		for client, err := l.Accept(); err == nil; client, err = l.Accept() {
-			if server, err := net.Dial("tcp", addr); err == nil {
+			if server, err := new(net.Dialer).DialContext(t.Context(), "tcp", addr); err == nil {
 				go forward(server, client)
 				go forward(client, server)
 			}
