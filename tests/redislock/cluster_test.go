@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"sync"
 	"testing"
 	"time"
 
@@ -97,6 +99,25 @@ type clusterTest struct {
 // slotOf returns the slot of a lock whose key needs no escaping.
 func (c *clusterTest) slotOf(key string) int { return c.Slot(record(c.prefix, key)) }
 
+// newGatedClusterClient returns a client that dials a node only after it has set the
+// node up. With RouteByLatency, go-redis 9.23 pings a new node while it still writes to
+// the node's client, which is a data race.
+func newGatedClusterClient(opts *redis.ClusterOptions) *redis.ClusterClient {
+	var settingUp sync.RWMutex
+	opts.NewClient = func(o *redis.Options) *redis.Client {
+		settingUp.Lock()
+		return redis.NewClient(o)
+	}
+	opts.Dialer = func(ctx context.Context, network, addr string) (net.Conn, error) {
+		settingUp.RLock()
+		defer settingUp.RUnlock()
+		return new(net.Dialer).DialContext(ctx, network, addr)
+	}
+	c := redis.NewClusterClient(opts)
+	c.OnNewNode(func(*redis.Client) { settingUp.Unlock() })
+	return c
+}
+
 // All of a lock's records must be in one slot, whatever is in its key. Clients
 // that are told to read from replicas must not do so for locks (RED2).
 func testKeys(t *testing.T, c *clusterTest) {
@@ -109,7 +130,7 @@ func testKeys(t *testing.T, c *clusterTest) {
 	}
 	for _, o := range []redis.ClusterOptions{{}, {ReadOnly: true, RouteRandomly: true}, {ReadOnly: true, RouteByLatency: true}} {
 		o.Addrs = c.Addrs()
-		m := manage(t, redis.NewClusterClient(&o), c.opts)
+		m := manage(t, newGatedClusterClient(&o), c.opts)
 		var locks []*dlm.Lock
 		for _, key := range []string{"a{b}c", "{", "}", "{}", "{}x", "%7D", "%", "x}y{z", "{{a}}", "é", "\x00", " "} {
 			shared, err := m.Acquire(t.Context(), key, longTTL, &dlm.AcquireOptions{Shared: true})

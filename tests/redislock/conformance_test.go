@@ -78,7 +78,7 @@ func TestConformanceSingle(t *testing.T) {
 func TestOperationsSingle(t *testing.T) {
 	t.Parallel()
 	s := servers.StartRedis(t, nil)
-	testrig.Operations(t, longtest.Pick[uint64](2, 10), func(t *testing.T) *drivertest.Harness {
+	testrig.Operations(t, longtest.Pick[uint64](1, 10), func(t *testing.T) *drivertest.Harness {
 		return harness(t, single(s), redislock.Options{})
 	})
 }

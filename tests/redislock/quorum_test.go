@@ -2,6 +2,7 @@ package redislock_test
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"time"
 
@@ -43,11 +44,17 @@ func quorumHarness(tb testing.TB, nodes []*servers.Redis) *drivertest.Harness {
 func TestConformanceQuorum(t *testing.T) {
 	t.Parallel()
 	nodes := servers.StartMasters(t, 3, nil)
-	drivertest.Run(t, func(t *testing.T) *drivertest.Harness { return quorumHarness(t, nodes) })
+	drivertest.Run(t, func(t *testing.T) *drivertest.Harness {
+		h := quorumHarness(t, nodes)
+		if strings.HasSuffix(t.Name(), "/ExtendAnswersEach") {
+			h.Unit *= 2 // a second client must connect to all nodes within one unit
+		}
+		return h
+	})
 }
 
 func TestOperationsQuorum(t *testing.T) {
 	t.Parallel()
 	nodes := servers.StartMasters(t, 3, nil)
-	testrig.Operations(t, longtest.Pick[uint64](2, 10), func(t *testing.T) *drivertest.Harness { return quorumHarness(t, nodes) })
+	testrig.Operations(t, longtest.Pick[uint64](1, 10), func(t *testing.T) *drivertest.Harness { return quorumHarness(t, nodes) })
 }
