@@ -106,7 +106,17 @@ func (a *acquisition) enter() (driver.Lease, error) {
 	b := a.b
 	b.mu.Lock()
 	k := b.keys[a.req.Key]
+	busy := k.records > 1
+	if _, left := b.tidy[a.req.Key]; left && a.req.Enqueue {
+		busy = true // we have been there a moment ago, and so were others
+	}
 	b.mu.Unlock()
+	if busy && !a.req.Enqueue {
+		// Outside the gate, so that concurrent calls do not wait for the leader in turn.
+		if err := a.s.sync(); err != nil {
+			return driver.Lease{}, err
+		}
+	}
 	select {
 	case k.gate <- struct{}{}:
 	case <-a.ctx.Done():
@@ -114,12 +124,6 @@ func (a *acquisition) enter() (driver.Lease, error) {
 	}
 	leave := sync.OnceFunc(func() { <-k.gate })
 	defer leave()
-	b.mu.Lock()
-	busy := k.records > 1
-	if _, left := b.tidy[a.req.Key]; left && a.req.Enqueue {
-		busy = true // we have been there a moment ago, and so were others
-	}
-	b.mu.Unlock()
 	if !busy {
 		// Most keys are free, and have no parent then.
 		if lease, err := a.first(); !errors.Is(err, errState) {
@@ -128,11 +132,6 @@ func (a *acquisition) enter() (driver.Lease, error) {
 	}
 	if a.req.Enqueue {
 		return a.enqueue(busy, leave)
-	}
-	if busy {
-		if err := a.s.sync(); err != nil {
-			return driver.Lease{}, err
-		}
 	}
 	return a.try()
 }
