@@ -51,6 +51,7 @@ type Backend struct {
 	byLease   map[clientv3.LeaseID]*session // all that have not ended
 	making    map[int64]*making
 	listeners map[string]*listener
+	missed    map[string][]driver.Event // losses that await a manager's next Listen
 }
 
 var (
@@ -91,6 +92,7 @@ type entry struct {
 	asked   time.Time // when the last Acquire began
 	rev     int64     // create revision: ticket and token; 0 if it is not known to exist
 	mod     int64     // revision of its last write that is known
+	created time.Time // when rev became known
 	granted bool
 	session *session
 	// drift are the leases to which it may have been moved instead, by requests that were
@@ -639,7 +641,7 @@ func (b *Backend) refence(s *session, kvs []*mvccpb.KeyValue) bool {
 
 // exists notes that there is a new ticket.
 func (e *entry) exists(rev, mod int64) {
-	e.rev, e.mod, e.granted = rev, mod, false
+	e.rev, e.mod, e.granted, e.created = rev, mod, false, time.Now()
 }
 
 // find takes note of an owner's ticket, unless that is being deleted, or the entry is
@@ -990,15 +992,16 @@ func (b *Backend) lose(e *entry, reason driver.LostReason) {
 		b.doom(e.name, rev) // if it belongs to another lease by now
 	}
 	b.forget(e)
-	if l := b.listeners[e.manager]; l != nil && rev != 0 {
-		// Whether it was granted is not always known: a waiter can be told by
-		// what it sees.
-		at := driver.Lease{Key: e.key, Owner: e.owner}
-		l.notify(driver.Event{
-			Kind: driver.EventLost, Lease: at,
-			Err: &driver.LostError{Key: e.key, Token: rev, Reason: reason},
-		})
-		l.notify(driver.Event{Kind: driver.EventWake, Lease: at})
+	if rev == 0 {
+		return
+	}
+	// Whether it was granted is not always known, so a waiter gets both events.
+	b.notifyLoss(e.manager, driver.Event{
+		Kind: driver.EventLost, Lease: driver.Lease{Key: e.key, Owner: e.owner},
+		Err: &driver.LostError{Key: e.key, Token: rev, Reason: reason},
+	})
+	if l := b.listeners[e.manager]; l != nil {
+		l.wake(e)
 	}
 }
 
@@ -1015,7 +1018,7 @@ func (b *Backend) commit(ctx context.Context, t condition) (*pb.TxnResponse, int
 		otherwise = t.otherwise()
 	}
 	b.mu.Lock()
-	before := b.revision
+	sent, before := time.Now(), b.revision
 	b.mu.Unlock()
 	err := guarded(func() (err error) {
 		resp, err = b.client.Txn(ctx).If(t.allConds()...).Then(t.then...).Else(otherwise...).Commit()
@@ -1024,7 +1027,7 @@ func (b *Backend) commit(ctx context.Context, t condition) (*pb.TxnResponse, int
 	if err != nil {
 		return nil, 0, err
 	}
-	b.observeRevision(before, resp.Header.Revision)
+	b.observeRevision(sent, before, resp.Header.Revision)
 	return (*pb.TxnResponse)(resp), resp.Header.Revision, nil
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/go-dlm/dlm/backends/etcdlock"
 )
 
+//lint:ignore testableexamples it needs an etcd cluster
 func ExampleNewLockManager() {
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints:            []string{"etcd1:2379", "etcd2:2379", "etcd3:2379"},

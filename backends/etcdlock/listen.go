@@ -128,6 +128,8 @@ func (l *listener) start() {
 	b := l.b
 	b.listeners[l.manager] = l
 	l.notify(driver.Event{Kind: driver.EventUp})
+	l.events = append(l.events, b.missed[l.manager]...)
+	delete(b.missed, l.manager)
 	for _, s := range b.byLease {
 		l.watchSession(s)
 	}
@@ -147,7 +149,30 @@ func (l *listener) stop(cause error) {
 	for _, t := range l.locks {
 		t.discard()
 	}
-	l.newGrants = nil
+	for _, e := range l.events {
+		if e.Kind == driver.EventLost {
+			l.b.notifyLoss(l.manager, e)
+		}
+	}
+	l.newGrants, l.events = nil, nil
+}
+
+// maxMissed bounds the losses kept for a manager. Renewals report any others.
+const maxMissed = 10_000
+
+// notifyLoss reports a loss, now or when the manager next listens: the outage that
+// ends a lease often breaks the watch stream too. The mutex is held.
+func (b *Backend) notifyLoss(manager string, e driver.Event) {
+	if l := b.listeners[manager]; l != nil {
+		l.notify(e)
+		return
+	}
+	if b.missed == nil {
+		b.missed = make(map[string][]driver.Event)
+	}
+	if manager != "" && len(b.missed[manager]) < maxMissed {
+		b.missed[manager] = append(b.missed[manager], e)
+	}
 }
 
 // notify queues an event for the manager. The mutex is held.
@@ -199,9 +224,9 @@ func (l *listener) unwatchSession(s *session) {
 var errRevisionFell = errors.New("the cluster's revision went backwards, so it has lost data; fencing tokens may repeat")
 
 // observeRevision records the revision of a linearizable response. If it is below
-// the one known before the request, the cluster was restored or replaced, and
+// the one known when the request was sent, the cluster was restored or replaced, and
 // state that compares revisions is discarded.
-func (b *Backend) observeRevision(before, rev int64) {
+func (b *Backend) observeRevision(sent time.Time, before, rev int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if rev >= before {
@@ -209,6 +234,11 @@ func (b *Backend) observeRevision(before, rev int64) {
 		return
 	}
 	b.revision, b.removed = rev, min(b.removed, rev)
+	for _, e := range b.entries {
+		if rev < e.rev && e.created.Before(sent) {
+			b.lose(e, driver.ReasonGone)
+		}
+	}
 	for _, l := range b.listeners {
 		l.stop(errRevisionFell)
 	}

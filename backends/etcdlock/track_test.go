@@ -163,9 +163,12 @@ func TestRevisionFalls(t *testing.T) {
 	lock, e := queued(1, "a")
 	b := lock.l.b
 	b.removed = 15
-	if b.observeRevision(20, 3); e.tracked != nil || len(b.listeners) > 0 || b.removed != 3 {
+	if b.observeRevision(time.Now(), 20, 3); e.tracked != nil || len(b.listeners) > 0 || b.removed != 3 {
 		t.Errorf("state survived: tracked = %v, %d listeners, removed = %d", e.tracked, len(b.listeners), b.removed)
 	}
+	next := newListener(b, "m", nil)
+	next.start()
+	wantEvents(t, next, driver.EventUp, driver.EventLost)
 }
 
 // Locks that were waited for do not keep their watches while they are held.

@@ -57,3 +57,14 @@ func TestServerComesBackEmpty(t *testing.T) {
 	r.Release(second)
 	r.Release(r.Await(third, "a waiter from after the restart"))
 }
+
+func TestLossWhileNotListening(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, single(t))
+	b, req := r.backend(nil), waiting("k", "o")
+	r.Granted(b, req)
+	r.endLease(b, r.lease(r.keys("k")[0]), req.TTL)
+	if e := r.listen(b)(); e.Kind != driver.EventLost || e.Lease.Key != "k" {
+		t.Errorf("event %+v, want the loss of k", e)
+	}
+}
