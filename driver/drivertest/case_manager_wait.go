@@ -342,7 +342,11 @@ func brokenSubscriptionIsRenewed(e *env) {
 		return
 	}
 	up := make(chan struct{}, 1)
+	var woken atomic.Bool
 	b.faults.DropEvents(func(event driver.Event) bool {
+		if event.Kind == driver.EventGrant || event.Kind == driver.EventWake {
+			woken.Store(true)
+		}
 		if event.Kind == driver.EventUp {
 			select {
 			case up <- struct{}{}:
@@ -353,19 +357,18 @@ func brokenSubscriptionIsRenewed(e *env) {
 	})
 	b.faults.BreakListen()
 	await(e, up, "a subscription after the one that was broken")
-	// On a busy machine one may be late, but not each.
-	const tries, prompt = 5, 500 * time.Millisecond
-	best := time.Hour
-	for n := 0; n < tries && best > prompt; n++ {
+	// A poll can overtake one notification, but not each.
+	woken.Store(false)
+	e.eventually("a notification arrives on the new subscription", func() bool {
 		held = e.take(a, "k", want{})
 		waiter = e.queue(g, &managedLocker{b}, "k", want{})
 		released := time.Now()
 		e.drop(held)
 		e.drop(await(e, waiter, "the grant of a waiter with a new subscription"))
-		best = min(best, time.Since(released))
-	}
-	if best > prompt {
-		e.fatalf("with a new subscription no hand-over took less than %v", best)
-	}
+		if took := time.Since(released); e.h.exact && took > 500*time.Millisecond {
+			e.fatalf("with a new subscription a hand-over took %v", took)
+		}
+		return woken.Load()
+	})
 	g.wait()
 }
