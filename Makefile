@@ -82,6 +82,11 @@ demo: ## show processes taking turns and being killed; needs no server
 	@echo 'Compiling first; with an empty build cache this takes a few minutes.'
 	@go run ./examples/demo
 
+.PHONY: cluster
+cluster: ## run three dlm serve nodes on loopback until interrupted
+	go build -o '$(bin)/' ./cmd/dlm
+	@scripts/cluster.sh
+
 .PHONY: cover
 cover: ## statement coverage by package
 	go test -cover -timeout 10m work

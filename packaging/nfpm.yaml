@@ -26,3 +26,8 @@ contents:
     packager: rpm
   - src: LICENSE
     dst: /usr/share/doc/dlm/copyright
+  - src: packaging/dlm.service
+    dst: /usr/lib/systemd/system/dlm.service
+  - src: packaging/dlm.yaml
+    dst: /etc/dlm/dlm.yaml
+    type: config|noreplace

@@ -72,7 +72,7 @@ echo "== deb"
 "$root/scripts/dist.sh" dist "linux/$(go env GOHOSTARCH)"
 (cd dist && sha256sum --check --quiet checksums.txt)
 dpkg-deb --extract dist/*.deb deb
-for file in share/man/man1/dlm.1.gz share/man/man1/dlm-run.1.gz share/bash-completion/completions/dlm; do
+for file in share/man/man1/dlm.1.gz share/man/man1/dlm-run.1.gz share/bash-completion/completions/dlm lib/systemd/system/dlm.service; do
 	[[ -s deb/usr/$file ]] || fail "the deb lacks /usr/$file"
 done
 check_command deb/usr/bin/dlm
