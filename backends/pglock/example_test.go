@@ -11,6 +11,7 @@ import (
 	"github.com/go-dlm/dlm/backends/pglock"
 )
 
+//lint:ignore testableexamples it needs a server
 func ExampleNewLockManager() {
 	ctx := context.Background()
 	pool, err := pgxpool.New(ctx, "postgres://app@localhost/app?connect_timeout=5")

@@ -70,6 +70,7 @@ func StartPostgres(tb TB, cfg *PostgresConfig) *Postgres {
 		args := []string{"-D", p.data(), "-p", strconv.Itoa(p.port)}
 		for _, s := range append([]string{
 			"listen_addresses=127.0.0.1", "unix_socket_directories=", "shared_buffers=16MB", "max_connections=200",
+			"dynamic_shared_memory_type=mmap", // a killed server would leave its segments in /dev/shm
 		}, settings...) {
 			args = append(args, "-c", s)
 		}
