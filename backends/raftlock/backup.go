@@ -3,6 +3,7 @@ package raftlock
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"time"
@@ -51,7 +52,7 @@ func ReadBackup(r io.Reader) (Backup, error) {
 	if string(data) == state.SnapshotMagic { // anything else is refused unread
 		data, err = io.ReadAll(buffered)
 	}
-	if err != nil && err != io.EOF {
+	if err != nil && !errors.Is(err, io.EOF) {
 		return Backup{}, fmt.Errorf("raftlock: read the snapshot: %w", err)
 	}
 	s, err := state.DecodeSnapshot(data)

@@ -160,7 +160,7 @@ func (c *Config) prepare() (err error) {
 		}
 	}
 	if c.Listen != "" {
-		if c.Listener, err = net.Listen("tcp", c.Listen); err != nil {
+		if c.Listener, err = new(net.ListenConfig).Listen(context.Background(), "tcp", c.Listen); err != nil {
 			return fmt.Errorf("raftlock: peer port: %w", err)
 		}
 		if c.Advertise == "" && isDialable(c.Listen) {

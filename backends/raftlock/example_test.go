@@ -43,6 +43,8 @@ func Example() {
 }
 
 // Each of three programs starts one node, with the same list of peers.
+//
+//lint:ignore testableexamples it needs certificates and two other nodes
 func ExampleStart() {
 	peerTLS, err := raftlock.LoadPeerTLS("peer.crt", "peer.key", "ca.crt")
 	if err != nil {

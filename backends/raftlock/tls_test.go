@@ -66,7 +66,7 @@ func TestClusterOverMutualTLS(t *testing.T) {
 	var configs [3]Config
 	var peers []string
 	for i := range configs {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
+		l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 		must(t, err)
 		peers = append(peers, l.Addr().String())
 		configs[i] = Config{Dir: t.TempDir(), Listener: l, TLS: loadFromFiles(t, t.TempDir(), ca, issue(t, ca, DefaultPeerName, time.Hour))}
@@ -114,8 +114,9 @@ func TestPeerPortRefusesOtherCertificates(t *testing.T) {
 func TestPeerPortRefusesHTTP(t *testing.T) {
 	t.Parallel()
 	n := startOnDisk(t, Config{Dir: t.TempDir(), Listen: "127.0.0.1:0", HeartbeatTimeout: time.Minute})
-	client := http.Client{Transport: &http.Transport{}}
-	_, err := client.Post("http://"+n.Addr(), "text/plain", strings.NewReader(`{"version":1,"service":"control"}`))
+	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+n.Addr(), strings.NewReader(`{"version":1}`))
+	must(t, err)
+	_, err = new(http.Transport).RoundTrip(req)
 	if err == nil || strings.Contains(err.Error(), "malformed") {
 		t.Errorf("the peer port responded: %v", err)
 	}

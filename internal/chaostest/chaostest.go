@@ -148,6 +148,14 @@ func (h *History) SaveIfFailed(tb testing.TB) {
 	if !tb.Failed() {
 		return
 	}
+	if path, err := h.save(); err != nil {
+		tb.Errorf("saving the history: %v", err)
+	} else {
+		tb.Logf("the history is in %s", path)
+	}
+}
+
+func (h *History) save() (path string, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	lines := slices.Clone(h.notes)
@@ -157,9 +165,8 @@ func (h *History) SaveIfFailed(tb testing.TB) {
 	slices.Sort(lines)
 	f, err := os.CreateTemp("", "dlm-history-")
 	if err != nil {
-		tb.Error(err)
-		return
+		return "", err
 	}
 	_, err = f.WriteString(strings.Join(lines, "\n") + "\n")
-	tb.Logf("the history is in %s (error: %v)", f.Name(), errors.Join(err, f.Close()))
+	return f.Name(), errors.Join(err, f.Close())
 }

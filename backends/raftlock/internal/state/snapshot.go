@@ -38,7 +38,15 @@ func (m *Machine) Snapshot() *Snapshot {
 }
 
 // Encode returns the snapshot as it is stored.
-func (s *Snapshot) Encode() []byte { return snapshotFormat.Encode(s.layout) }
+func (s *Snapshot) Encode() []byte {
+	// Growing the buffer would allocate several times its final size.
+	const counterBytes, recordBytes, endingBytes = 128, 52, 36
+	size := counterBytes + endingBytes*len(s.ended)
+	for _, r := range s.records {
+		size += recordBytes + len(r.name) + len(r.owner) + len(r.manager) + len(r.party)
+	}
+	return snapshotFormat.EncodeSized(size, s.layout)
+}
 
 // DecodeSnapshot reverses [Snapshot.Encode].
 func DecodeSnapshot(data []byte) (*Snapshot, error) {

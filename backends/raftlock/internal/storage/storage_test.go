@@ -74,7 +74,7 @@ func TestRestartAfterTailTruncation(t *testing.T) {
 	s = open(t, dir)
 	wantEntries(t, s, 1, 5, 1)
 	wantEntries(t, s, 6, 8, 2)
-	if err := s.Log.GetLog(9, new(raft.Log)); err != raft.ErrLogNotFound {
+	if err := s.Log.GetLog(9, new(raft.Log)); !errors.Is(err, raft.ErrLogNotFound) {
 		t.Errorf("reading a truncated entry: %v", err)
 	}
 }

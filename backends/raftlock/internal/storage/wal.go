@@ -110,7 +110,7 @@ func dropTornSeal(path string, indexStart, entries uint64) (torn bool, err error
 	}
 	length := int64(binary.LittleEndian.Uint32(index[4:]))
 	_, err = f.ReadAt(commit[:], start+(length+7)&^7)
-	if err != nil && err != io.EOF {
+	if err != nil && !errors.Is(err, io.EOF) {
 		return false, err
 	}
 	if err == nil && commit[0] == segment.FrameCommit && uint64(length) == 4*entries {

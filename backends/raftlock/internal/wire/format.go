@@ -31,8 +31,12 @@ type Format struct {
 }
 
 // Encode returns an envelope with the fields that layout visits.
-func (f Format) Encode(layout func(*Codec)) []byte {
-	buf := Append(append([]byte(f.Magic), f.Version), layout)
+func (f Format) Encode(layout func(*Codec)) []byte { return f.EncodeSized(256, layout) }
+
+// EncodeSized is Encode with an estimate of the result's size.
+func (f Format) EncodeSized(size int, layout func(*Codec)) []byte {
+	buf := append(make([]byte, 0, size), f.Magic...)
+	buf = Append(append(buf, f.Version), layout)
 	return append(buf, Checksum(buf)...)
 }
 
