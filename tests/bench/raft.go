@@ -1,0 +1,122 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/backends/remotelock"
+	"github.com/go-dlm/dlm/tests/servers"
+)
+
+// The store "raft" compares three "dlm serve" nodes with three etcd members.
+// Both sync to disk. Each list of servers starts with its leader.
+func init() {
+	stores["raft"] = &store{
+		name:    "raft",
+		rows:    slices.Concat(clusterRows("etcd", newEtcdManager), clusterRows("raft", newRemoteManager)),
+		unit:    "requests",
+		floors:  map[workload]string{w1: "dlm-etcd", w2: "dlm-etcd", w3: "dlm-etcd", w4: "dlm-etcd", w5: "dlm-etcd"},
+		targets: slices.Concat(raftTargets(""), raftTargets("-follower")),
+		start:   startRaftAndEtcd,
+		flush:   flushCluster,
+		version: func(context.Context, []server) (string, error) { return "dlm serve and etcd, three nodes each", nil },
+		count:   countCluster,
+	}
+}
+
+func clusterRows(cluster string, newManager func(context.Context, openConfig) (*dlm.Manager, error)) []row {
+	through := func(node int) opener {
+		return openDLM(1, func(ctx context.Context, cfg openConfig) (*dlm.Manager, error) {
+			cfg.addrs = cfg.addrs[node : node+1]
+			return newManager(ctx, cfg)
+		})
+	}
+	return []row{
+		{
+			name: "dlm-" + cluster, servers: cluster, workloads: []workload{w1, w2, w3, w4, w5},
+			settings: "one manager, connected to the leader", open: through(0),
+		},
+		{
+			name: "dlm-" + cluster + "-follower", servers: cluster, workloads: []workload{w1, w2, w3},
+			settings: "one manager, connected to a follower", open: through(1),
+		},
+	}
+}
+
+func raftTargets(suffix string) []target {
+	raft, etcd := "dlm-raft"+suffix, "dlm-etcd"+suffix
+	return []target{
+		{w1, raft, "pairP50", etcd, atMost(1)},
+		{w1, raft, "pairP99", "", atMost(10_000)}, // an upper bound for the acquire alone
+		{w2, raft, "rate", etcd, atLeast(2)},
+		{w3, raft, "gapP50", etcd, atMost(1)},
+		{w3, raft, "violations", "", atMost(0)},
+	}
+}
+
+func newRemoteManager(ctx context.Context, cfg openConfig) (*dlm.Manager, error) {
+	return remotelock.NewLockManager(ctx, cfg.addrs, nil, nil)
+}
+
+func startRaftAndEtcd(tb servers.TB) map[string][]server {
+	raft := servers.StartDLMCluster(tb, 3, servers.DLMConfig{})
+	etcd := servers.StartEtcdCluster(tb, 3, &servers.EtcdConfig{Sync: true})
+	raftLeader, etcdLeader := servers.DLMLeader(tb, raft), slices.Index(etcd, servers.EtcdLeader(tb, etcd))
+	groups := make(map[string][]server)
+	for i := range 3 {
+		r, e := raft[(raftLeader+i)%3], etcd[(etcdLeader+i)%3]
+		groups["raft"] = append(groups["raft"], server{r.Addr(), r.Pid()})
+		groups["etcd"] = append(groups["etcd"], server{e.Addr(), e.Pid()})
+	}
+	return groups
+}
+
+func flushCluster(ctx context.Context, list []server) (err error) {
+	if _, notEtcd := readMetrics("http://"+list[0].addr+"/metrics", etcdReceived)(ctx); notEtcd == nil {
+		return flushEtcd(ctx, list)
+	}
+	b, err := remotelock.New(ctx, []string{list[0].addr}, nil)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, b.Close()) }()
+	for after := ""; ; {
+		keys, err := b.List(ctx, "", after, 0)
+		if err != nil || len(keys) == 0 {
+			return err
+		}
+		err = each(len(keys), 64, func(i int) error {
+			_, err := b.ForceRelease(ctx, keys[i].Key, 0)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		after = keys[len(keys)-1].Key
+	}
+}
+
+// countCluster sums over all nodes: gRPC messages for etcd, and lock operations,
+// of which one message carries many, for dlm.
+func countCluster(_ context.Context, list []server) (counter, error) {
+	// A node that has served nothing yet has only this metric of the three.
+	const alwaysPresent = "go_info"
+	return func(ctx context.Context) (map[string]int64, error) {
+		total := make(map[string]int64)
+		for _, s := range list {
+			counts, err := readMetrics("http://"+s.addr+"/metrics", etcdReceived, "dlm_server_operations_total", alwaysPresent)(ctx)
+			if err != nil {
+				return nil, err
+			}
+			for name, n := range counts {
+				if !strings.HasPrefix(name, alwaysPresent) {
+					total[name] += n
+				}
+			}
+		}
+		return total, nil
+	}, nil
+}

@@ -1,0 +1,69 @@
+// Package raftlock_test tests clusters of real "dlm serve" processes.
+package raftlock_test
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/backends/remotelock"
+	"github.com/go-dlm/dlm/tests/servers"
+)
+
+// program is the dlm command.
+var program string
+
+func TestMain(m *testing.M) {
+	dir, err := os.MkdirTemp("", "dlm-raft-")
+	if err == nil {
+		program, err = servers.BuildDLM(dir)
+	}
+	code := 1
+	if err == nil {
+		code = m.Run()
+	} else {
+		fmt.Fprintln(os.Stderr, err)
+	}
+	os.RemoveAll(dir)
+	os.Exit(code)
+}
+
+func connect(t *testing.T, nodes ...*servers.DLM) *remotelock.Backend {
+	t.Helper()
+	b, err := remotelock.New(t.Context(), servers.DLMAddrs(nodes), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { b.Close() })
+	return b
+}
+
+func newManager(t *testing.T, nodes ...*servers.DLM) *dlm.Manager {
+	t.Helper()
+	m, err := dlm.NewManager(connect(t, nodes...), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
+		defer cancel()
+		_ = m.Close(ctx) // the cluster may be gone
+	})
+	return m
+}
+
+// chaosDuration returns DLM_TEST_CHAOS, or the fallback.
+func chaosDuration(t *testing.T, fallback time.Duration) time.Duration {
+	text := os.Getenv("DLM_TEST_CHAOS")
+	if text == "" {
+		return fallback
+	}
+	d, err := time.ParseDuration(text)
+	if err != nil {
+		t.Fatalf("DLM_TEST_CHAOS: %v", err)
+	}
+	return d
+}

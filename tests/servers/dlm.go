@@ -1,0 +1,140 @@
+package servers
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"net/http"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+)
+
+// DLMConfig configures a cluster of "dlm serve" processes. All that it does not
+// set has its production default.
+type DLMConfig struct {
+	// Program is the dlm command. If empty, it is built for this cluster.
+	Program string
+	// Args are further arguments of "dlm serve".
+	Args []string
+	// Partitions sends peer traffic through proxies, for [DLM.Isolate].
+	Partitions bool
+}
+
+// DLM is one node of a Raft cluster. It keeps its ports and data across restarts.
+type DLM struct {
+	member
+	index int
+	mesh  *peerMesh
+}
+
+// BuildDLM builds the dlm command into a directory, and returns its path.
+func BuildDLM(dir string) (string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), buildPatience)
+	defer cancel()
+	path := filepath.Join(dir, "dlm")
+	if out, err := exec.CommandContext(ctx, "go", "build", "-o", path, "github.com/go-dlm/dlm/cmd/dlm").CombinedOutput(); err != nil {
+		return "", fmt.Errorf("building dlm: %w: %s", err, out)
+	}
+	return path, nil
+}
+
+// StartDLMCluster starts n nodes, and returns when all are ready.
+func StartDLMCluster(tb TB, n int, cfg DLMConfig) []*DLM {
+	tb.Helper()
+	if cfg.Program == "" {
+		var err error
+		if cfg.Program, err = BuildDLM((&daemon{tb: tb}).tempDir()); err != nil {
+			tb.Fatalf("servers: %v", err)
+		}
+	}
+	var mesh *peerMesh
+	var peers []string
+	return startMembers(tb, memberSpec{what: "dlm", bin: cfg.Program, count: n, extraPorts: 1}, func(i int, all []*DLM) {
+		if i == 0 {
+			peers = nil
+			for _, d := range all {
+				peers = append(peers, d.peerAddr())
+			}
+			if cfg.Partitions {
+				mesh, peers = startPeerMesh(tb, peers)
+			}
+		}
+		d := all[i]
+		args := append([]string{
+			"serve", "--name", "n" + strconv.Itoa(i), "--listen", d.Addr(), "--data-dir", d.DataDir(),
+			"--peer-listen", d.peerAddr(), "--peer-advertise", peers[i], "--peers", strings.Join(peers, ","),
+		}, cfg.Args...)
+		d.index, d.mesh, d.ready, d.argv = i, mesh, d.checkReady, func() []string { return args }
+	})
+}
+
+func (d *DLM) peerAddr() string { return address(d.extraPorts[0]) }
+
+func (d *DLM) checkReady(ctx context.Context) error {
+	_, err := d.request(ctx, http.MethodGet, "/readyz", nil, nil)
+	return err
+}
+
+// DataDir returns the node's data directory.
+func (d *DLM) DataDir() string { return filepath.Join(d.dir, "data") }
+
+// Start starts a dead node. Unlike Restart it does not wait until the node is
+// ready, which needs a majority.
+func (d *DLM) Start() {
+	d.tb.Helper()
+	if _, err := d.spawn(); err != nil {
+		d.tb.Fatalf("servers: starting dlm on %s: %v", d.Addr(), err)
+	}
+}
+
+// WaitExit waits for the process to end, and returns its exit code and last output.
+func (d *DLM) WaitExit() (code int, output string) {
+	d.tb.Helper()
+	p := d.current()
+	Until(d.tb, "dlm exits", p.exited)
+	p.noted.Store(true)
+	return p.cmd.ProcessState.ExitCode(), p.output()
+}
+
+// Terminate stops the node with SIGTERM, and fails the test unless it exits cleanly.
+func (d *DLM) Terminate() {
+	d.tb.Helper()
+	err := d.current().signal(syscall.SIGTERM)
+	if code, output := d.WaitExit(); err != nil || code != 0 {
+		d.tb.Fatalf("servers: terminating dlm on %s: error %v, exit code %d:\n%s", d.Addr(), err, code, output)
+	}
+}
+
+// Isolate holds back all traffic between this node and its peers until Heal.
+// Clients still reach it.
+func (d *DLM) Isolate() { d.mesh.apply(d.index, (*Proxy).Blackhole) }
+
+// Heal ends Isolate. What was held back is delivered late.
+func (d *DLM) Heal() { d.mesh.apply(d.index, (*Proxy).Resume) }
+
+func (d *DLM) leads() bool {
+	if !d.running() {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), askPatience)
+	defer cancel()
+	metrics, err := d.request(ctx, http.MethodGet, "/metrics", nil, nil)
+	return err == nil && bytes.Contains(metrics, []byte("\ndlm_raft_is_leader 1"))
+}
+
+// DLMLeader waits until one of the nodes leads, and returns its index.
+func DLMLeader(tb TB, nodes []*DLM) (index int) {
+	tb.Helper()
+	Until(tb, "a dlm node leads", func() bool {
+		index = slices.IndexFunc(nodes, (*DLM).leads)
+		return index >= 0
+	})
+	return index
+}
+
+// DLMAddrs returns the client addresses of nodes.
+func DLMAddrs(nodes []*DLM) []string { return memberAddrs(nodes) }
