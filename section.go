@@ -43,6 +43,7 @@ func (l *Lock) exitSection() {
 type closingSection struct {
 	g          *grant
 	expires    instant
+	kept       bool // the lease stays in the store, see Lock.keep
 	callsClose bool // Close was called from inside it
 
 	exited   chan struct{}
@@ -53,7 +54,7 @@ type closingSection struct {
 // newClosingSection is called with the manager's mutex held.
 func newClosingSection(g *grant, callsClose bool) *closingSection {
 	return &closingSection{
-		g: g, expires: g.gone(), callsClose: callsClose,
+		g: g, expires: g.gone(), kept: g.kept, callsClose: callsClose,
 		exited: make(chan struct{}), released: make(chan struct{}),
 	}
 }
@@ -67,6 +68,9 @@ func (s *closingSection) releaseAfterExit() {
 	select {
 	case <-s.exited:
 	case <-expiry.C:
+	}
+	if s.kept {
+		return
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), releaseTimeout)
 	defer cancel()

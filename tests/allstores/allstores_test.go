@@ -4,6 +4,7 @@ package allstores_test
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -99,6 +100,13 @@ func (s store) closeDuringTick(t *testing.T) {
 	}
 	if err := once.Do(t.Context(), "tick", closeAndProbe(t, holder, other)); !errors.Is(err, dlm.ErrClosed) {
 		t.Errorf("Do: %v, want ErrClosed", err)
+	}
+	// Only these backends end an occupied session when they close.
+	if strings.HasPrefix(s.URL, "zk:") || strings.Contains(s.URL, "mode=advisory") {
+		return
+	}
+	if _, err := other.TryLock(t.Context(), t.Name()+"@tick", ttl); !errors.Is(err, dlm.ErrHeld) {
+		t.Errorf("TryLock within the minimum hold: %v, want ErrHeld", err)
 	}
 }
 
