@@ -116,3 +116,24 @@ func TestPermissionQuorumWithoutDangerous(t *testing.T) {
 		t.Errorf("after two nodes forgot the lock: %v", err)
 	}
 }
+
+// A quorum without LASTSAVE grants again once its restarted nodes have waited MaxTTL.
+func TestPermissionQuorumRecoversWithoutLastSave(t *testing.T) {
+	t.Parallel()
+	const ttl = 2 * time.Second
+	for _, rule := range []string{"-@dangerous", "-lastsave"} {
+		nodes := servers.StartMasters(t, 3, nil)
+		for _, key := range []string{"before the restart", "after the restart"} {
+			q, err := redislock.NewQuorum(restricted(t, nodes, rule), &redislock.QuorumOptions{MaxTTL: ttl})
+			must(t, err)
+			servers.Until(t, rule+": a grant "+key, func() bool {
+				_, err := q.Acquire(t.Context(), request(key, "a", ttl))
+				return err == nil
+			})
+			q.Close()
+			for _, s := range nodes[1:] {
+				s.Restart()
+			}
+		}
+	}
+}

@@ -26,7 +26,7 @@ end
 -- memory has changed, it is the same run of the same server.
 local saved = redis.pcall('LASTSAVE')
 local address = tostring(redis):gsub('%s', '')
-local sign = tostring(saved) .. '/' .. address
+local sign = (type(saved) == 'number' and saved or '') .. '/' .. address
 
 local function mark(from, run)
   call('SET', KEYS[3], string.format('%.0f', from) .. ' ' .. (run or '') .. ' ' .. sign)
