@@ -8,6 +8,7 @@ import (
 	"github.com/go-dlm/dlm/backends/consullock"
 )
 
+//lint:ignore testableexamples it needs a server
 func ExampleOpenLockManager() {
 	ctx := context.Background()
 	agent := &consullock.Config{Addresses: []string{"127.0.0.1:8500"}}

@@ -12,6 +12,7 @@ import (
 	"github.com/go-dlm/dlm/backends/redislock"
 )
 
+//lint:ignore testableexamples it needs a server
 func ExampleNewLockManager() {
 	ctx := context.Background()
 	client := redis.NewClient(&redis.Options{Addr: "127.0.0.1:6379"})

@@ -9,6 +9,7 @@ import (
 	"github.com/go-dlm/dlm/backends/zklock"
 )
 
+//lint:ignore testableexamples it needs a server
 func ExampleNewLockManager() {
 	ctx := context.Background()
 	m, err := zklock.NewLockManager([]string{"zk1:2181", "zk2:2181", "zk3:2181"}, nil, &zklock.Options{Root: "/billing/locks"})
