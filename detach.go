@@ -31,7 +31,7 @@ func (m *Manager) Detach(ctx context.Context, lock *Lock) (Handle, error) {
 // with no waiters; otherwise the error matches [errors.ErrUnsupported].
 //
 // After an error, check [Lock.Err]: if the lock is still held, the caller can
-// wait for d itself and then release it.
+// wait for d itself and then release it. Otherwise the key may be free before d.
 func (m *Manager) ReleaseAfter(ctx context.Context, lock *Lock, d time.Duration) error {
 	if d < MinTTL {
 		return m.ReleaseLock(ctx, lock)
@@ -99,27 +99,41 @@ func (m *Manager) replaceLease(ctx context.Context, l *Lock, d time.Duration) er
 		defer cancel()
 	}
 	next := driver.Request{Key: l.Key, Owner: newValue(labelOf(l.Value)), TTL: d, Mode: l.Mode, Limit: l.g.limit, Enqueue: true}
-	if err := m.releaseTo(ctx, l, next); err != nil {
+	if err := m.queueFirst(ctx, next); err != nil {
 		return errors.Join(err, m.withdraw(ctx, &next))
+	}
+	if err := m.release(ctx, l); errors.Is(err, ErrLost) {
+		return errors.Join(err, m.withdraw(ctx, &next))
+	}
+	// From here on next may hold the key, so it is never withdrawn. Repeating the
+	// request confirms the handover.
+	for failures := 1; ; failures++ {
+		err := m.sendAcquire(ctx, next)
+		if err == nil || permanent(err) || ctx.Err() != nil || failures > maxConfirmRetries {
+			return err
+		}
+		sleep(ctx, m.ctx, m.cfg.backoff(failures))
+	}
+}
+
+const maxConfirmRetries = 5
+
+// queueFirst succeeds if the request is granted or is at the head of the queue.
+func (m *Manager) queueFirst(ctx context.Context, req driver.Request) error {
+	err := m.sendAcquire(ctx, req)
+	held, queued := errors.AsType[*driver.HeldError](err)
+	switch {
+	case !queued:
+		return err
+	case held.Position != 1:
+		return unsupported("a lease cannot be shortened while others wait for it")
 	}
 	return nil
 }
 
-func (m *Manager) releaseTo(ctx context.Context, l *Lock, next driver.Request) error {
-	acquire := func(ctx context.Context) error {
-		_, err := m.backend.Acquire(ctx, next)
+func (m *Manager) sendAcquire(ctx context.Context, req driver.Request) error {
+	return m.callStore(ctx, "acquire", req.Key, func(ctx context.Context) error {
+		_, err := m.backend.Acquire(ctx, req)
 		return err
-	}
-	err := m.callStore(ctx, "acquire", l.Key, acquire)
-	held, queued := errors.AsType[*driver.HeldError](err)
-	switch {
-	case queued && held.Position != 1:
-		return unsupported("a lease cannot be shortened while others wait for it")
-	case err != nil && !queued:
-		return err
-	}
-	if err := m.release(ctx, l); err != nil {
-		return err
-	}
-	return m.callStore(ctx, "acquire", l.Key, acquire) // confirms the handover
+	})
 }

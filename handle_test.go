@@ -1,6 +1,7 @@
 package dlm_test
 
 import (
+	"context"
 	"errors"
 	"testing"
 	"testing/synctest"
@@ -91,6 +92,42 @@ func TestReleaseAfterDoesNotAdmitWaiterEarly(t *testing.T) {
 		}
 		wantHandleErr(t, errors.Join(lock.Err(), lock.Release(t.Context()), <-granted), nil)
 	})
+}
+
+// failAfterRelease fails a number of Acquire calls after the first Release.
+type failAfterRelease struct {
+	driver.Backend
+	released bool
+	failures int
+}
+
+func (b *failAfterRelease) Release(ctx context.Context, lease driver.Lease) error {
+	b.released = true
+	return b.Backend.Release(ctx, lease)
+}
+
+func (b *failAfterRelease) Acquire(ctx context.Context, req driver.Request) (driver.Lease, error) {
+	if b.released && b.failures > 0 {
+		b.failures--
+		return driver.Lease{}, driver.ErrNotApplied
+	}
+	return b.Backend.Acquire(ctx, req)
+}
+
+func (b *failAfterRelease) Unwrap() driver.Backend { return b.Backend }
+
+func TestReleaseAfterKeepsUnconfirmedHold(t *testing.T) {
+	for failures, want := range map[int]error{1: nil, 100: dlm.ErrNotApplied} {
+		bubble(t, func(t *testing.T) {
+			c := openVia(t, memlock.NewStore(), &dlm.LockConfig{RetryInterval: time.Millisecond}, func(b driver.Backend) driver.Backend {
+				return &failAfterRelease{Backend: b, failures: failures}
+			})
+			wantHandleErr(t, c.ReleaseAfter(t.Context(), c.lock(t, "k", time.Minute), 30*time.Second), want)
+			if len(c.holders(t, "k")) != 1 {
+				t.Errorf("the key is free after %d failures", failures)
+			}
+		})
+	}
 }
 
 func TestDetachRefusals(t *testing.T) {

@@ -17,9 +17,10 @@ func TestURLConfig(t *testing.T) {
 		"consul:// CONSUL_HTTP_ADDR=a:1 CONSUL_HTTP_SSL=true": "[a:1] true ",
 		"consul://h CONSUL_HTTP_ADDR=a CONSUL_HTTP_SSL=true":  "[h:8500] false ",
 		"consul:// CONSUL_HTTP_ADDR=unix:///x/s":              "[/x/s] false ",
-		"consul://":                                           "error: set CONSUL_HTTP_ADDR",
-		"consuls://h CONSUL_CACERT=x":                         "error: CONSUL_CACERT: open x",
-		"consuls://h CONSUL_CAPATH=" + t.TempDir():            "error: no certificate in",
+		"consuls://h CONSUL_HTTP_ADDR=a CONSUL_CACERT=x":      "[h:8501] true ",
+		"consul://":                                "error: set CONSUL_HTTP_ADDR",
+		"consuls://h CONSUL_CACERT=x":              "error: CONSUL_CACERT: open x",
+		"consuls://h CONSUL_CAPATH=" + t.TempDir(): "error: no certificate in",
 	}, func(u *storeurl.URL) string {
 		c, addrs := urlConfig(u)
 		return fmt.Sprintf("%v %t %s", addrs, c.TLS != nil, c.Token)

@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -18,6 +19,9 @@ const (
 	// envParentStore tells a nested dlm which store the enclosing dlm run uses.
 	envParentStore = "DLM_PARENT_STORE"
 )
+
+// trailingSpace matches a URL whose path or last parameter ends in a space.
+var trailingSpace = regexp.MustCompile(`^[\w+]+:.*[\pZ\x{200b}\x{feff}]$`)
 
 // urlHelp describes each linked backend's URLs. The backend_NAME.go files fill
 // it; the build tag no_NAME leaves one out.
@@ -68,6 +72,10 @@ func (a *app) store() (*dlmurl.Store, error) {
 		return nil, usageError("%s: %w", source, err)
 	}
 	a.warnOfFallback(store, source)
+	if trailingSpace.MatchString(text) {
+		a.say("warning: ignoring the space at the end of %s; older versions of dlm treat it as part of the name "+
+			"and use different locks; remove it on all hosts, or write %%20 to keep those locks", source)
+	}
 	return store, nil
 }
 

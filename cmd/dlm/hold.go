@@ -2,9 +2,11 @@ package main
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
+	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
 )
 
@@ -40,8 +42,12 @@ func (j *job) releaseAfterMinHold(ctx context.Context) error {
 	}
 	callCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), storeTimeout)
 	defer cancel()
-	if err := j.manager.ReleaseAfter(callCtx, j.lock, time.Until(end)); err == nil || j.lock.Err() != nil {
+	switch err := j.manager.ReleaseAfter(callCtx, j.lock, time.Until(end)); {
+	case err == nil, errors.Is(err, dlm.ErrLost):
 		return err
+	case j.lock.Err() != nil:
+		j.say("warning: cannot confirm --min-hold for %s: %s; another host may run the job again", j.name, plainError(err))
+		return nil
 	}
 	// Find out whether the lock was lost while the command ran, as a release would.
 	if err := j.lock.Extend(callCtx, j.lock.TTL); err != nil && j.lock.Err() != nil {

@@ -22,6 +22,9 @@ func TestPastedURLsSelectTheSameFile(t *testing.T) {
 		if len(get(t, url, "k").Holders) != 1 {
 			t.Errorf("%q selects other locks", url)
 		}
+		if _, _, msg := call(t.Context(), nil, "ls", "--backend", url); isMessage(msg, "write %20") != (url == store+" ") {
+			t.Errorf("%q: messages %q", url, msg)
+		}
 	}
 	if err := os.WriteFile(path+".url", []byte(store+"\r\n"), 0o600); err != nil {
 		t.Fatal(err)

@@ -55,10 +55,12 @@ type acquireTrace struct {
 func (t *acquireTrace) Unwrap() driver.Backend { return t.Backend }
 
 func (t *acquireTrace) Acquire(ctx context.Context, req driver.Request) (driver.Lease, error) {
+	t.mu.Lock()
+	t.owner = req.Owner
+	t.mu.Unlock()
 	lease, err := t.Backend.Acquire(ctx, req)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.owner = req.Owner
 	if held, ok := errors.AsType[*driver.HeldError](err); ok {
 		t.state = waitState{holders: strings.Fields(held.Holder), position: held.Position}
 	} else if ctx.Err() == nil && !isTimeout(err) {

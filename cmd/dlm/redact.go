@@ -12,10 +12,13 @@ import (
 
 var passwordKeyword = regexp.MustCompile(`(^|\s)(ssl)?password\s*=`)
 
+// urlSecret does not match a user name alone.
+var urlSecret = regexp.MustCompile(`(?s)://.*(:.*@|password=|token=)`)
+
 // redactKey hides the secrets of a store URL that was given as a key. Other keys,
 // including other URLs, are data and stay as they are.
 func redactKey(key string) string {
-	if isStoreURL(key) || passwordKeyword.MatchString(key) {
+	if isStoreURL(key) && urlSecret.MatchString(key) || passwordKeyword.MatchString(key) {
 		return dlmurl.Redact(key)
 	}
 	return key

@@ -93,10 +93,13 @@ func (r *request) acquire(parent context.Context) error {
 		if takeErr != nil && r.manager != nil {
 			closeManager(r.manager, closePatience)
 		}
+		if errors.Is(takeErr, dlm.ErrIndeterminate) {
+			r.warnOfLeftover()
+		}
 		return r.failure(ctx, takeErr)
 	}
 	cancel()
-	withdrawal := time.After(withdrawTimeout)
+	deadline := time.Now().Add(withdrawTimeout)
 	if timeout, ok := errors.AsType[noResponseError](err); ok {
 		_, _, lastErr := r.trace.snapshot()
 		err = exitWith(exitStore, "%s", timeout.describe(parent, r.store, lastErr))
@@ -106,9 +109,21 @@ func (r *request) acquire(parent context.Context) error {
 		if r.manager != nil {
 			closeManager(r.manager, leaveTimeout) // releases a lock that was granted meanwhile
 		}
-	case <-withdrawal:
+		if !errors.Is(takeErr, dlm.ErrIndeterminate) {
+			return err
+		}
+	case <-time.After(max(time.Until(deadline), 50*time.Millisecond)):
 	}
+	r.warnOfLeftover()
 	return err
+}
+
+// warnOfLeftover reports a request that could not be withdrawn.
+func (r *request) warnOfLeftover() {
+	if owner, _, _ := r.trace.snapshot(); owner != "" {
+		r.say("warning: the store may still grant the request and keep %s until it expires (--ttl %v); check with dlm get %s",
+			r.name, r.opts.ttl, shellQuote(r.key))
+	}
 }
 
 // await shows progress until done is closed, or returns a reason to give up.

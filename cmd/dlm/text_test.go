@@ -66,7 +66,7 @@ func TestMisplacedURLIsRedacted(t *testing.T) {
 			}
 		}
 	}
-	for _, key := range []string{"password:reset:a@example.com", "https://example.com/@a"} {
+	for _, key := range []string{"password:reset:a@example.com", "https://example.com/@a", "postgres://app@db/orders"} {
 		if got := get(t, env["DLM_BACKEND"], key).Key; got != key {
 			t.Errorf("key %q is shown as %q", key, got)
 		}

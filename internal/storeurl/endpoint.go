@@ -1,6 +1,9 @@
 package storeurl
 
-import "strings"
+import (
+	"net/url"
+	"strings"
+)
 
 // Endpoint describes where the servers of a URL came from.
 type Endpoint struct {
@@ -22,8 +25,10 @@ func (u *URL) Endpoint(variable string) Endpoint {
 		return Endpoint{Socket: socket}
 	}
 	if len(u.Hosts) > 0 {
+		u.hideForeignEnv(variable)
 		return Endpoint{}
 	}
+	u.hostsFromEnv = true
 	list := u.Getenv(variable)
 	if list == "" {
 		u.Failf("a host is missing; write %s://HOST or set %s", u.Scheme, variable)
@@ -47,4 +52,33 @@ func (u *URL) Endpoint(variable string) Endpoint {
 		u.Hosts = append(u.Hosts, hosts...)
 	}
 	return e
+}
+
+// hideForeignEnv hides a tool's variables, such as ETCDCTL_*, if its address
+// variable names none of the URL's hosts. Their certificates and passwords then
+// belong to another cluster.
+func (u *URL) hideForeignEnv(variable string) {
+	list := u.Getenv(variable)
+	if list == "" {
+		return
+	}
+	for entry := range strings.SplitSeq(list, ",") {
+		entry = strings.TrimSuffix(strings.TrimSpace(entry), "/")
+		theirs := url.URL{Host: entry[strings.LastIndexByte(entry, '/')+1:]}
+		for _, host := range u.Hosts {
+			ours := url.URL{Host: host}
+			samePort := ours.Port() == theirs.Port() || ours.Port() == "" || theirs.Port() == ""
+			if samePort && strings.EqualFold(ours.Hostname(), theirs.Hostname()) {
+				return
+			}
+		}
+	}
+	tool, _, _ := strings.Cut(variable, "_")
+	env := u.env
+	u.env = func(name string) (string, bool) {
+		if strings.HasPrefix(name, tool+"_") {
+			return "", false
+		}
+		return env(name)
+	}
 }

@@ -34,9 +34,11 @@ func (u *URL) TLS(secure bool, secureScheme string, env TLSEnv) *tls.Config {
 	if (cert == "") != (key == "") {
 		u.Failf("%s and %s must be given together", certSource, keySource)
 	}
+	// A variable must not take the system's CAs away from a URL that names its hosts.
+	withSystem := !u.Params.Has("ca") && !u.hostsFromEnv
 	var err error
 	if ca, source := u.setting("ca", env.CA, env.CADir); ca != "" {
-		if config.RootCAs, err = loadCAs(ca); err != nil {
+		if config.RootCAs, err = loadCAs(ca, withSystem); err != nil {
 			u.failFile(source, err)
 		}
 	}
@@ -62,7 +64,7 @@ func (u *URL) setting(param string, variables ...string) (value, source string) 
 }
 
 // loadCAs reads a PEM file, or all PEM files in a directory.
-func loadCAs(path string) (*x509.CertPool, error) {
+func loadCAs(path string, withSystem bool) (*x509.CertPool, error) {
 	pem, err := os.ReadFile(path)
 	if err != nil {
 		entries, dirErr := os.ReadDir(path)
@@ -76,6 +78,11 @@ func loadCAs(path string) (*x509.CertPool, error) {
 		}
 	}
 	pool := x509.NewCertPool()
+	if withSystem {
+		if system, err := x509.SystemCertPool(); err == nil {
+			pool = system
+		}
+	}
 	if !pool.AppendCertsFromPEM(pem) {
 		return nil, fmt.Errorf("no certificate in %s", path)
 	}

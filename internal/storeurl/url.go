@@ -24,13 +24,20 @@ type URL struct {
 	// Params are the parameters that have not been taken yet.
 	Params url.Values
 
-	env dlmurl.Env
-	err error
+	env          dlmurl.Env
+	err          error
+	hostsFromEnv bool
 }
 
 // Errors from net/url quote the input, so they are replaced by this one.
 var errSyntax = errors.New("not a URL; check the port, and percent-encode special characters in the user and password, " +
 	"such as %2F for /, %40 for @ and %25 for %")
+
+// After the wrong separator, a secret would become part of a name or a message.
+var (
+	secretInPath  = regexp.MustCompile(`[&;]\w*(password|token)=`)
+	secretInValue = regexp.MustCompile(`[?, ]\w*(password|token)=`)
+)
 
 // FromParams returns a URL that has only parameters.
 func FromParams(params url.Values, env dlmurl.Env) *URL {
@@ -55,6 +62,9 @@ func Parse(text string, env dlmurl.Env) (*URL, error) {
 	}
 	if parsed.Fragment != "" {
 		return nil, errors.New("the URL contains #; write %23 instead")
+	}
+	if secretInPath.MatchString(parsed.EscapedPath()) || secretInValue.MatchString(parsed.RawQuery) {
+		return nil, errors.New("write ? before the first parameter and & between parameters")
 	}
 	u := &URL{URL: parsed, env: env}
 	if u.Params, err = url.ParseQuery(parsed.RawQuery); err != nil {

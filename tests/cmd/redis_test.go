@@ -146,6 +146,7 @@ func TestRedisSignalWhileWaiting(t *testing.T) {
 	r.Pause()
 	began := time.Now()
 	waiter.signal(syscall.SIGTERM)
+	waiter.says("the store may still grant the request")
 	waiter.expect(143)
 	if took := time.Since(began); took > longtest.Pick(20*time.Second, 3*time.Second) {
 		t.Errorf("took %v", took)
