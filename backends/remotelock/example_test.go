@@ -2,10 +2,8 @@ package remotelock_test
 
 import (
 	"context"
-	"crypto/tls"
 	"fmt"
 	"log"
-	"os"
 	"time"
 
 	"github.com/go-dlm/dlm/backends/remotelock"
@@ -13,12 +11,14 @@ import (
 
 func Example() {
 	ctx := context.Background()
-	m, err := remotelock.NewLockManager(ctx, []string{"dlm1:7420", "dlm2:7420", "dlm3:7420"}, nil, &remotelock.Options{
-		TLS:   &tls.Config{},
-		Token: os.Getenv("DLM_AUTH_TOKEN"),
-	})
+	addr, stop := startDaemon(ctx)
+	defer stop()
+
+	// For a cluster, list all nodes, and set Options.TLS and Options.Token.
+	m, err := remotelock.NewLockManager(ctx, []string{addr}, nil, nil)
 	if err != nil {
-		log.Fatal(err)
+		log.Print(err)
+		return
 	}
 	defer m.Close(ctx)
 
@@ -29,4 +29,5 @@ func Example() {
 	}
 	defer lock.Release(ctx)
 	fmt.Println("fencing token:", lock.Token)
+	// Output: fencing token: 1
 }

@@ -3,6 +3,7 @@ package apiconv
 import (
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 
 	"connectrpc.com/connect"
@@ -97,6 +98,7 @@ func EncodeError(err error) *dlmv1.Error {
 		return nil
 	}
 	out := &dlmv1.Error{Reason: ReasonOf(err), Message: text(err.Error()), NotApplied: errors.Is(err, driver.ErrNotApplied)}
+	out.StoreUnreachable = errors.As(err, new(*driver.UnreachableError)) || errors.As(err, new(*net.OpError))
 	if e, ok := errors.AsType[*driver.HeldError](err); ok {
 		out.Detail = &dlmv1.Error_Held{Held: &dlmv1.Held{
 			Key: e.Key, Holder: text(e.Holder), Token: e.Token, Remaining: durationpb.New(e.Remaining),
@@ -131,6 +133,9 @@ func DecodeError(e *dlmv1.Error) error {
 	}
 	if e.GetNotApplied() {
 		err.matches = append(err.matches, driver.ErrNotApplied)
+	}
+	if e.GetStoreUnreachable() {
+		return &driver.UnreachableError{Err: err}
 	}
 	return err
 }

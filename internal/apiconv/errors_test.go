@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"net"
 	"reflect"
 	"testing"
 
@@ -35,6 +37,14 @@ func TestStoreFailuresStayInDoubt(t *testing.T) {
 	for _, err := range []error{driver.ErrClosed, context.Canceled, errors.New("\xff")} {
 		if got := transmit(err); !InDoubt(got) || errors.Is(got, err) || InDoubt(transmit(NotApplied(err))) {
 			t.Errorf("%v became %#v", err, got)
+		}
+	}
+}
+
+func TestUnreachableStoreIsReported(t *testing.T) {
+	for err, want := range map[error]bool{&driver.UnreachableError{Err: io.EOF}: true, &net.OpError{Err: io.EOF}: true, io.EOF: false} {
+		if got := transmit(err); errors.As(got, new(*driver.UnreachableError)) != want || !errors.Is(got, ErrUnavailable) {
+			t.Errorf("%#v became %#v", err, got)
 		}
 	}
 }

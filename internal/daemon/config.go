@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -149,6 +150,10 @@ func (c *Config) applyFile() []error {
 }
 
 func (c *Config) applyYAML(data []byte) []error {
+	if len(bytes.TrimSpace(data)) == 0 {
+		// A failed deployment would otherwise start a new node in the default directory.
+		return []error{errors.New("the file is empty")}
+	}
 	root, err := yamlflags.Parse(data)
 	if err != nil {
 		return []error{err}

@@ -60,6 +60,7 @@ func TestValidation(t *testing.T) {
 		{"--peer-listen 192.0.2.1:7421 --insecure-listen", "insecure-peers"},
 		{"--peer-listen 192.0.2.1:7421 --insecure-peers", valid},
 		{"--clients-file=", "clients-file is empty"},
+		{"--config " + daemontest.File(t, ""), "the file is empty"},
 		{"--peers=", "peers is empty"},
 		{"--peer-cert c", "must be set together"},
 		{"--tls-client-ca c", "needs tls-cert"},

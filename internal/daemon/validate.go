@@ -27,6 +27,7 @@ func (c *Config) checkRanges() (errs []error) {
 	c.Flags.VisitAll(func(flag *pflag.Flag) {
 		if n, err := c.Flags.GetInt(flag.Name); err == nil && n < 1 {
 			errs = append(errs, fmt.Errorf("%s is %d, must be at least 1", flag.Name, n))
+			_ = flag.Value.Set(flag.DefValue) // or each client would inherit the error
 		}
 		// An unset shell variable must not turn authentication off or move the data.
 		if flag.Changed && (flag.Value.String() == "" || flag.Name == "peers" && len(c.raft.Peers) == 0) {
@@ -38,6 +39,7 @@ func (c *Config) checkRanges() (errs []error) {
 		}
 		if d, err := c.Flags.GetDuration(flag.Name); err == nil && (d < time.Millisecond || d > longest) {
 			errs = append(errs, fmt.Errorf("%s is %v, must be between 1ms and %v", flag.Name, d, longest))
+			_ = flag.Value.Set(flag.DefValue)
 		}
 	})
 	return errs

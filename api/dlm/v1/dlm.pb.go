@@ -1269,9 +1269,11 @@ type Error struct {
 	//	*Error_Deadlock
 	Detail isError_Detail `protobuf_oneof:"detail"`
 	// What ForceRelease removed before it failed.
-	Removed       []*Holder `protobuf:"bytes,8,rep,name=removed,proto3" json:"removed,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Removed []*Holder `protobuf:"bytes,8,rep,name=removed,proto3" json:"removed,omitempty"`
+	// Set if the node cannot reach its leader or its store.
+	StoreUnreachable bool `protobuf:"varint,9,opt,name=store_unreachable,json=storeUnreachable,proto3" json:"store_unreachable,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Error) Reset() {
@@ -1373,6 +1375,13 @@ func (x *Error) GetRemoved() []*Holder {
 		return x.Removed
 	}
 	return nil
+}
+
+func (x *Error) GetStoreUnreachable() bool {
+	if x != nil {
+		return x.StoreUnreachable
+	}
+	return false
 }
 
 type isError_Detail interface {
@@ -3606,7 +3615,7 @@ const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\x06Waiter\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12 \n" +
 	"\x04mode\x18\x02 \x01(\x0e2\f.dlm.v1.ModeR\x04mode\x123\n" +
-	"\awaiting\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\awaiting\"\xdc\x02\n" +
+	"\awaiting\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\awaiting\"\x89\x03\n" +
 	"\x05Error\x12&\n" +
 	"\x06reason\x18\x01 \x01(\x0e2\x0e.dlm.v1.ReasonR\x06reason\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1f\n" +
@@ -3616,7 +3625,8 @@ const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\x04lost\x18\x05 \x01(\v2\f.dlm.v1.LostH\x00R\x04lost\x12D\n" +
 	"\x10permits_mismatch\x18\x06 \x01(\v2\x17.dlm.v1.PermitsMismatchH\x00R\x0fpermitsMismatch\x12.\n" +
 	"\bdeadlock\x18\a \x01(\v2\x10.dlm.v1.DeadlockH\x00R\bdeadlock\x12(\n" +
-	"\aremoved\x18\b \x03(\v2\x0e.dlm.v1.HolderR\aremovedB\b\n" +
+	"\aremoved\x18\b \x03(\v2\x0e.dlm.v1.HolderR\aremoved\x12+\n" +
+	"\x11store_unreachable\x18\t \x01(\bR\x10storeUnreachableB\b\n" +
 	"\x06detail\"\xb3\x01\n" +
 	"\x04Held\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +

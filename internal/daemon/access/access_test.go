@@ -30,6 +30,9 @@ func TestFileEncodings(t *testing.T) {
 func TestFileErrors(t *testing.T) {
 	for _, c := range [][2]string{
 		{"", "no clients"},
+		{"a:\n\trate: 1", "line 2 is indented with a tab"},
+		{"```yaml\n" + sample, "line 1 is a Markdown fence"},
+		{"a:\u00a0b\nc: d", "line 1 has a non-breaking space"},
 		{"- a", "name: value"},
 		{"a: {}", "set token-sha256"},
 		{"a@b: {}", "the name must"},

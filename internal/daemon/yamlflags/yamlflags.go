@@ -26,7 +26,7 @@ func Parse(data []byte) (*yaml.Node, error) {
 		case errors.Is(err, io.EOF):
 			return root, nil
 		case err != nil:
-			return nil, err
+			return nil, explain(err, string(data))
 		case len(document.Content) == 0 || isNull(document.Content[0]):
 		case found:
 			return nil, Errorf(&document, "the file has more than one YAML document")
@@ -34,6 +34,21 @@ func Parse(data []byte) (*yaml.Node, error) {
 			root, found = document.Content[0], true
 		}
 	}
+}
+
+// explain adds the likely cause of a syntax error in pasted text.
+func explain(err error, text string) error {
+	for i, line := range strings.Split(text, "\n") {
+		switch line = strings.TrimLeft(line, " "); {
+		case strings.HasPrefix(line, "\t"):
+			return fmt.Errorf("%w (line %d is indented with a tab; use spaces)", err, i+1)
+		case strings.HasPrefix(line, "```"):
+			return fmt.Errorf("%w (line %d is a Markdown fence; remove it)", err, i+1)
+		case strings.ContainsRune(line, '\u00a0'):
+			return fmt.Errorf("%w (line %d has a non-breaking space)", err, i+1)
+		}
+	}
+	return err
 }
 
 // Errorf returns an error that names the node's line.

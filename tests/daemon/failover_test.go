@@ -1,0 +1,107 @@
+package daemon_test
+
+import (
+	"errors"
+	"slices"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/daemon/daemontest"
+	"github.com/go-dlm/dlm/internal/daemon/server"
+	"github.com/go-dlm/dlm/memlock"
+	"github.com/go-dlm/dlm/tests/rig"
+	"github.com/go-dlm/dlm/tests/servers"
+)
+
+// survive checks that a lock and its queue outlive a fault of the node that serves them.
+func survive(t *testing.T, nodes []*node, fault syscall.Signal) {
+	f := rig.Fixture{T: t}
+	b := dial(t, nil, addrs(nodes...)...)
+	m := f.Manage(b, nil)
+	lock := f.Acquire(m, "k", time.Minute)
+	var queue []<-chan *dlm.Lock
+	for i := range 2 {
+		queue = append(queue, f.AcquireAsync(m, "k", time.Minute))
+		daemontest.AwaitWaiters(t, b, "k", i+1)
+	}
+	victim := nodes[slices.IndexFunc(nodes, func(n *node) bool { return n.metric("dlm_server_waiters") > 0 })]
+	start := time.Now()
+	switch victim.signal(fault); fault {
+	case syscall.SIGTERM:
+		victim.wait(0, "draining")
+	case syscall.SIGKILL:
+		victim.wait(-1)
+	}
+	f.Until("a renewal succeeds", func() bool { return lock.Extend(f.Ctx(), time.Minute) == nil })
+	t.Logf("renewed %v after the fault", time.Since(start))
+	for _, waiter := range queue {
+		if len(waiter) > 0 {
+			t.Fatal("a waiter was granted a held key")
+		}
+		f.Release(lock)
+		next := f.Await(waiter, "the next waiter")
+		if next.Token <= lock.Token {
+			t.Errorf("token %d follows %d", next.Token, lock.Token)
+		}
+		lock = next
+	}
+	f.Release(lock)
+}
+
+func TestClientLeavesAFailedRaftNode(t *testing.T) {
+	t.Parallel()
+	for name, fault := range map[string]syscall.Signal{"dead": syscall.SIGKILL, "frozen": syscall.SIGSTOP, "drained": syscall.SIGTERM} {
+		t.Run(name, func(t *testing.T) { survive(t, startCluster(t, "--liveness-window=1m"), fault) })
+	}
+}
+
+func TestStoreFailoverBetweenDaemons(t *testing.T) {
+	t.Parallel()
+	for _, kind := range rig.Stores {
+		if !slices.Contains([]string{"sqlite", "redis", "postgres"}, kind.Name) {
+			continue
+		}
+		t.Run(kind.Name, func(t *testing.T) {
+			storeURL := kind.Start(t).URL
+			pair := func() []*node {
+				return []*node{serve(t, "--store", storeURL).ready(), serve(t, "--store", storeURL).ready()}
+			}
+			nodes := pair()
+			direct, remote := cli(t, storeURL), cli(t, urlOf(nodes...))
+			direct("acquire", "--ttl=1h", "direct").wait(0)
+			remote("acquire", "--ttl=1h", "remote").wait(0)
+			remote("run", "--no-wait", "direct", "--", "true").wait(75)
+			direct("run", "--no-wait", "remote", "--", "true").wait(75)
+			remote("cluster", "status").wait(64, "has no cluster")
+			survive(t, nodes, syscall.SIGKILL)
+			survive(t, pair(), syscall.SIGSTOP)
+		})
+	}
+}
+
+func TestClientLeavesANodeWithoutItsStore(t *testing.T) {
+	t.Parallel()
+	f, store := rig.Fixture{T: t}, memlock.NewStore()
+	broken, _ := memlock.New(store, nil)
+	healthy, _ := memlock.New(store, nil)
+	standby := servers.StartProxy(t, daemontest.Start(t, server.Config{Backend: healthy}).Addr)
+	standby.Blackhole()
+	first := servers.StartProxy(t, daemontest.Start(t, server.Config{Backend: broken}).Addr)
+	b := dial(t, nil, standby.Addr(), first.Addr())
+	lock := f.Acquire(f.Manage(b, nil), "k", time.Minute)
+	if finding := f.Finding(b, "daemon"); finding.Severity != driver.SeverityWarning {
+		t.Errorf("the frozen node was not reported: %+v", finding)
+	}
+	standby.Resume()
+	must(t, broken.Close())
+	f.Release(lock)
+
+	first.Refuse()
+	standby.Refuse()
+	if _, err := b.Inspect(f.Ctx(), "k"); !errors.As(err, new(*driver.UnreachableError)) {
+		t.Errorf("without any node: %v, want an UnreachableError", err)
+	}
+}

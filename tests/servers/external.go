@@ -1,0 +1,39 @@
+package servers
+
+import (
+	"context"
+	"os/exec"
+)
+
+// ChildCommand is [exec.CommandContext] for a program that must die with the test process.
+func ChildCommand(ctx context.Context, program string, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, program, args...)
+	cmd.SysProcAttr = childAttributes(nil)
+	return cmd
+}
+
+// PortRange returns the first of n consecutive free loopback ports, which no
+// other server of this process will use.
+func PortRange(tb TB, n int) int {
+	for {
+		first, err := takePort()
+		if err != nil {
+			tb.Fatalf("%v", err)
+		}
+		if takeRange(first+1, first+n) {
+			return first
+		}
+	}
+}
+
+func takeRange(from, to int) bool {
+	ports.Lock()
+	defer ports.Unlock()
+	for port := from; port < to; port++ {
+		if ports.taken[port] || !bindable(port) {
+			return false
+		}
+		ports.taken[port] = true
+	}
+	return true
+}
