@@ -11,7 +11,7 @@ import (
 )
 
 // errLate says that a grant was over before its answer came.
-var errLate = errors.New("dlm: the lease had run out before the store's answer arrived")
+var errLate = errors.New("dlm: the lease expired before the store responded; use a longer TTL")
 
 // ctxErr is why a context ended. It matches the context's error and its cause.
 func ctxErr(ctx context.Context) error {

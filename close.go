@@ -115,7 +115,7 @@ func (m *Manager) awaitCalls(ctx context.Context) error {
 	case <-ended:
 		return m.cleaner.finish(ctx, m)
 	case <-ctx.Done():
-		return fmt.Errorf("calls are still under way, and may leave something in the store: %w", ctx.Err())
+		return fmt.Errorf("requests are still in flight and may leave a lease in the store: %w", ctx.Err())
 	}
 }
 

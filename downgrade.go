@@ -93,7 +93,7 @@ func (m *Manager) demote(ctx context.Context, old *Lock) (*Lock, error) {
 		if lost := old.err; lost != nil {
 			return nil, lost
 		}
-		return nil, fmt.Errorf("%w: a renewal is under way: %w", ErrNotApplied, err)
+		return nil, fmt.Errorf("%w: a renewal is in progress: %w", ErrNotApplied, err)
 	}
 	if err := m.demotable(old); err != nil {
 		return nil, err

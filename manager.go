@@ -256,7 +256,7 @@ func (m *Manager) read(ctx context.Context, op, key string, call func(context.Co
 	if err == nil {
 		defer m.calls.Done()
 		if m.inspector == nil {
-			err = unsupported("%s cannot be read", m.props.Name)
+			err = unsupported("%s does not support inspection", m.props.Name)
 		} else {
 			err = m.callStore(ctx, op, key, call)
 		}
@@ -324,7 +324,7 @@ func (m *Manager) forceRelease(ctx context.Context, key string, token int64) ([]
 		return nil, invalidf("token is %d, must not be negative", token)
 	}
 	if m.forcer == nil {
-		return nil, unsupported("%s cannot release by force", m.props.Name)
+		return nil, unsupported("%s does not support forced release", m.props.Name)
 	}
 	var removed []HolderInfo
 	err := m.callStore(ctx, "force", key, func(ctx context.Context) (err error) {

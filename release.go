@@ -111,7 +111,7 @@ func (m *Manager) release(ctx context.Context, l *Lock) error {
 		select {
 		case <-other:
 		case <-ctx.Done():
-			return fmt.Errorf("%w: another release is under way: %w", ErrIndeterminate, unlost(ctx, ctxErr(ctx)))
+			return fmt.Errorf("%w: another release is in progress: %w", ErrIndeterminate, unlost(ctx, ctxErr(ctx)))
 		}
 		m.mu.Lock()
 	}
@@ -209,7 +209,7 @@ func (m *Manager) free(ctx context.Context, l *Lock) (loss *LostError, err error
 	lease, deadline, doubtful := g.lease, g.deadline, l.doubtful
 	m.mu.Unlock()
 	if joined != nil {
-		err = fmt.Errorf("%w: a renewal is under way: %w", ErrNotApplied, joined)
+		err = fmt.Errorf("%w: a renewal is in progress: %w", ErrNotApplied, joined)
 	} else {
 		loss, doubtful, err = m.releaseLease(ctx, lease, deadline, doubtful)
 	}

@@ -16,11 +16,11 @@ const firstTimeNamespace = "time:[4026531834]"
 func systemClock() (clock, error) {
 	id, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
-		return clock{}, fmt.Errorf("cannot tell this boot of the machine from others: %w", err)
+		return clock{}, fmt.Errorf("cannot read the boot ID: %w", err)
 	}
 	id = bytes.TrimSpace(id)
 	if len(id) == 0 {
-		return clock{}, errors.New("cannot tell this boot of the machine from others: the boot id is empty")
+		return clock{}, errors.New("cannot read the boot ID: the boot id is empty")
 	}
 	// Kernels before 5.6 have no time namespaces and no such link.
 	ns, err := os.Readlink("/proc/self/ns/time")

@@ -180,10 +180,10 @@ func TestUnusableFiles(t *testing.T) {
 		}, "no such table"},
 		{"no counter", func(t *testing.T, path string) (string, error) {
 			return path, errors.Join(valid(t, path), database2(t, path, "DELETE FROM meta"))
-		}, "no sound counter"},
+		}, "token counter is missing or invalid"},
 		{"bad counter", func(t *testing.T, path string) (string, error) {
 			return path, errors.Join(valid(t, path), database2(t, path, "UPDATE meta SET counter = ceiling + 1"))
-		}, "no sound counter"},
+		}, "token counter is missing or invalid"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()

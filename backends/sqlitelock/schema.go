@@ -100,7 +100,7 @@ func (b *Backend) setup(ctx context.Context, s *session) error {
 		return err
 	}
 	if mode != "wal" {
-		return unusable("%s: the file system does not carry SQLite's write-ahead log", b.path)
+		return unusable("%s: the file system does not support SQLite's write-ahead log", b.path)
 	}
 	var boot string
 	err = b.patiently(ctx, func() error {
@@ -184,7 +184,7 @@ func identify(s *session, path string) (version int64, err error) {
 	case app == applicationID && version >= 1 && version <= schemaVersion:
 		return version, nil
 	case app == applicationID:
-		return 0, unusable("%s has schema version %d; this version of dlm knows versions 1 to %d", path, version, schemaVersion)
+		return 0, unusable("%s has schema version %d; this version of dlm knows versions 1 to %d: upgrade dlm", path, version, schemaVersion)
 	}
 	if _, err := s.row("SELECT count(*) FROM sqlite_schema", nil, &objects); err != nil {
 		return 0, err

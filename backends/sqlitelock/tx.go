@@ -100,7 +100,7 @@ func call[T any](ctx context.Context, b *Backend, l *lane, fn func(*session) (T,
 	case a := <-done:
 		return a.v, a.err
 	case <-timer.C:
-		return zero, fmt.Errorf("sqlitelock: the file does not answer: %w", ctx.Err())
+		return zero, fmt.Errorf("sqlitelock: file I/O is stalled: %w", ctx.Err())
 	}
 }
 
@@ -242,7 +242,7 @@ func (b *Backend) load(t *tx) (err error) {
 	case err != nil:
 		return err
 	case !found, t.last < 1, t.last > t.ceiling:
-		return unusable("%s is damaged: there is no sound counter", b.path)
+		return unusable("%s is damaged: the token counter is missing or invalid", b.path)
 	case t.ceiling >= endOfTokens-blockSize:
 		return unusable("%s has no tokens left", b.path)
 	case boot != b.clock.boot:

@@ -66,7 +66,7 @@ func run(ctx context.Context, args []string) error {
 	}
 	d := &demo{}
 	flags := flag.NewFlagSet("demo", flag.ExitOnError)
-	flags.StringVar(&d.programs, "programs", "", "the `folder` to build the programs in (default a temporary one)")
+	flags.StringVar(&d.programs, "programs", "", "the `directory` to build the programs in (default a temporary one)")
 	_ = flags.Parse(args) // it exits on errors
 	if flags.NArg() > 0 {
 		return fmt.Errorf("unexpected argument %q", flags.Arg(0))

@@ -108,7 +108,7 @@ func run(ctx context.Context, args []string) error {
 	flags.IntVar(&s.buyers, "buyers", 5000, "how many `buyers` come; every tenth tries twice, at two processes")
 	flags.BoolVar(&s.unsafe, "unsafe", false, "sell without a lock")
 	flags.StringVar(&s.redis, "redis", "", "the `URL` of a Redis that keeps the locks (default a file keeps them)")
-	flags.StringVar(&s.dir, "dir", "", "an empty `folder` for locks and records (default a temporary one)")
+	flags.StringVar(&s.dir, "dir", "", "an empty `directory` for locks and records (default a temporary one)")
 	asJSON := flags.Bool("json", false, "print the result as an object")
 	if isSeller {
 		flags.IntVar(&number, "number", 0, "which process this is")

@@ -77,7 +77,7 @@ func run(ctx context.Context, args []string) error {
 	flags.IntVar(&c.rounds, "rounds", 4, "how many `terms` each process leads before it ends")
 	flags.IntVar(&c.steps, "steps", 5, "how many `pieces` of work a leader does before it hands over")
 	flags.DurationVar(&c.interval, "interval", 50*time.Millisecond, "the `time` from one piece of work to the next")
-	flags.StringVar(&c.dir, "dir", "", "the `folder` for locks and records (default a temporary one)")
+	flags.StringVar(&c.dir, "dir", "", "the `directory` for locks and records (default a temporary one)")
 	if isNode {
 		flags.IntVar(&number, "number", 0, "which process this is")
 	}

@@ -73,7 +73,7 @@ func run(ctx context.Context, args []string) error {
 	flags.IntVar(&s.workers, "workers", 5, "how many `workers` each of them has")
 	flags.IntVar(&s.calls, "calls", 10, "how many `calls` each worker makes")
 	flags.IntVar(&s.limit, "limit", 3, "how many `calls` the service serves at a time")
-	flags.StringVar(&s.dir, "dir", "", "the `folder` for locks (default a temporary one)")
+	flags.StringVar(&s.dir, "dir", "", "the `directory` for locks (default a temporary one)")
 	flags.BoolVar(&s.unsafe, "unsafe", false, "do not wait for permits")
 	if isNode {
 		flags.StringVar(&s.url, "url", "", "the address of the service")

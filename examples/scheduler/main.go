@@ -76,7 +76,7 @@ func run(ctx context.Context, args []string) error {
 	processes := flags.Int("processes", 5, "how many `processes` there are")
 	flags.Int64Var(&s.ticks, "ticks", 10, "for how many `ticks` to run")
 	flags.DurationVar(&s.interval, "interval", 250*time.Millisecond, "the `time` from tick to tick")
-	flags.StringVar(&s.dir, "dir", "", "the `folder` for locks and records (default a temporary one)")
+	flags.StringVar(&s.dir, "dir", "", "the `directory` for locks and records (default a temporary one)")
 	if isNode {
 		flags.IntVar(&number, "number", 0, "which process this is")
 		flags.Int64Var(&s.first, "first", 0, "the first tick")
