@@ -1,8 +1,11 @@
 package consullock
 
 import (
+	"bufio"
 	"context"
 	"fmt"
+	"io"
+	"net/http"
 	"strings"
 
 	"github.com/hashicorp/consul/api"
@@ -19,13 +22,28 @@ const (
 	sessionNodeRules = `node "` + sessionNode + `" { policy = "write" } and session "` + sessionNode + `" { policy = "write" }`
 )
 
+// missingNode is in Consul's response to a session on an unregistered node.
+const missingNode = "Missing node registration"
+
+// reportsMissingNode recognizes that response without consuming it. Its status is
+// 500, though the server is healthy.
+func reportsMissingNode(resp *http.Response) bool {
+	body := bufio.NewReader(resp.Body)
+	resp.Body = struct {
+		io.Reader
+		io.Closer
+	}{body, resp.Body}
+	start, _ := body.Peek(body.Size()) // a shorter body is returned whole
+	return strings.Contains(string(start), missingNode)
+}
+
 // createSession creates s in Consul, on sessionNode if the token permits that.
 // Otherwise it uses the agent's node, with a lock-delay that covers as much of a
 // holder's lease as Consul allows.
 func (b *Backend) createSession(ctx context.Context, s *session) error {
 	s.node, s.lockDelay = sessionNode, b.opts.LockDelay
 	err := b.requestSession(ctx, s)
-	if err != nil && strings.Contains(err.Error(), "Missing node registration") {
+	if err != nil && strings.Contains(err.Error(), missingNode) {
 		if err = b.registerNode(ctx); err == nil {
 			err = b.requestSession(ctx, s)
 		}

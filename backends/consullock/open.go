@@ -104,7 +104,7 @@ func (t *inTurn) RoundTrip(req *http.Request) (*http.Response, error) {
 		}
 		resp, err := t.transport.RoundTrip(one)
 		switch {
-		case err == nil && resp.StatusCode < http.StatusInternalServerError:
+		case err == nil && (resp.StatusCode < http.StatusInternalServerError || reportsMissingNode(resp)):
 			return resp, nil
 		case err == nil:
 			t.next(n)

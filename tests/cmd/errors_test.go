@@ -43,7 +43,6 @@ func silentAddr(t *testing.T) string {
 func TestDefaultConnectTimeoutAllowsFailover(t *testing.T) {
 	t.Parallel()
 	healthy := servers.StartConsul(t, nil).Addr()
-	store{url: "consul://" + healthy}.run(t, 0, "run", "k", "true") // a cluster that is already in use
 	s := store{url: "consul://" + silentAddr(t) + "," + healthy, defaultTimeout: true}
 	s.run(t, 0, "run", "k", "true")
 }
