@@ -393,7 +393,11 @@ func watch[T any](ctx context.Context, e *env, what string, call func() (T, erro
 	}
 	done := make(chan answer, 1)
 	go func() {
+		start := time.Now()
 		result, err := call()
+		if what != "Listen" && ctx.Err() == nil {
+			e.slowest.observe(time.Since(start))
+		}
 		done <- answer{result, err}
 	}()
 	select {

@@ -31,6 +31,7 @@ type env struct {
 	patience time.Duration
 	ctx      context.Context // ends with the case
 	cancel   context.CancelFunc
+	slowest  maxDuration // of the calls that the store responded to
 
 	mu       sync.Mutex
 	clients  []*client

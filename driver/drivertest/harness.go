@@ -2,6 +2,7 @@ package drivertest
 
 import (
 	"errors"
+	"path"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -92,7 +93,18 @@ func Cases() []Case {
 	return all
 }
 
-// Run runs all cases, each as a parallel subtest with a harness of its own.
+// saturates reports whether the case calls the store as fast as it can.
+func (c Case) saturates() bool {
+	switch path.Base(c.Name) {
+	case "Storm", "AllStorm", "DowngradeStorm", "ResizeStorm", "OneHolder", "EveryCircleIsResolved", "ManyGiveUpAtOnce":
+		return true
+	}
+	return false
+}
+
+// Run runs all cases, each as a subtest with a harness of its own. Those that
+// saturate the store run first, one at a time, so that they do not starve the
+// short leases of the others, which run in parallel.
 //
 // A case that fails while the machine is too busy to run this process says
 // nothing, so it is run again on another harness.
@@ -102,7 +114,9 @@ func Cases() []Case {
 func Run(t *testing.T, open func(t *testing.T) *Harness) {
 	for _, c := range Cases() {
 		t.Run(c.Name, func(t *testing.T) {
-			t.Parallel()
+			if !c.saturates() {
+				t.Parallel()
+			}
 			report(t, c, attempts(t, open, func(h *Harness) error { return c.check(t, h) }))
 		})
 	}
@@ -135,5 +149,9 @@ func report(t *testing.T, c Case, err error) {
 func (c Case) check(t testing.TB, h *Harness) error {
 	e := newEnv(t, h)
 	err := e.protect(func() { c.run(e) })
-	return errors.Join(err, e.finish())
+	err = errors.Join(err, e.finish())
+	if e.history.err() == nil { // a slow store does not excuse a safety violation
+		h.slowest = e.slowest.load()
+	}
+	return err
 }

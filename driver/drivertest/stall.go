@@ -53,3 +53,21 @@ func stallsDuring(f func() error) (time.Duration, error) {
 	end()
 	return longest, err
 }
+
+// maxDuration is the longest of the durations observed.
+type maxDuration struct {
+	mu      sync.Mutex
+	longest time.Duration
+}
+
+func (m *maxDuration) observe(d time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.longest = max(m.longest, d)
+}
+
+func (m *maxDuration) load() time.Duration {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.longest
+}
