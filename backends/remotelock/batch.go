@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -97,16 +98,19 @@ func (b *Backend) send(calls []*call) {
 	}
 }
 
+// nodeTimeout is shorter than ours, so that one slow step does not lose the others' results.
+func (b *Backend) nodeTimeout() time.Duration { return b.nodes.opts.Timeout / 4 * 3 }
+
 func (b *Backend) roundTrip(n *node, steps []*dlmv1.Step) ([]*dlmv1.StepResult, error) {
-	timeout := b.nodes.opts.Timeout
-	ctx, cancel := context.WithTimeout(b.nodes.open, timeout)
+	ctx, cancel := context.WithTimeout(b.nodes.open, b.nodes.opts.Timeout)
 	defer cancel()
-	// The node stops earlier, so that one slow step does not lose the others' results.
 	res, err := n.steps.Batch(ctx, &dlmv1.BatchRequest{
-		Steps: steps, Deadline: n.after(timeout / 4 * 3), LivenessWindow: durationpb.New(b.props.LivenessWindow),
+		Steps: steps, Deadline: n.after(b.nodeTimeout()), LivenessWindow: durationpb.New(b.props.LivenessWindow),
 	})
 	if err == nil && len(res.Results) != len(steps) {
 		err = errMalformed
+	} else if err == nil {
+		err = b.nodes.pinCluster(res.ClusterId)
 	}
 	if err != nil {
 		return nil, b.rpcError(b.nodes.open, n, err)

@@ -150,7 +150,7 @@ func TestChoose(t *testing.T) {
 		}
 	}
 	_, err := choose(append(probes, up("stranger", "d", true, true)), "")
-	daemontest.WantError(t, err, driver.ErrInvalid, "follower and stranger belong to different clusters")
+	daemontest.WantError(t, err, driver.ErrInvalid, "isolated and stranger belong to different clusters")
 }
 
 func TestURL(t *testing.T) {

@@ -30,6 +30,7 @@ type selector struct {
 	mu        sync.Mutex
 	node      *node
 	selecting *selection
+	clusterID string // of the first cluster used
 }
 
 // selection is a search for a node, shared by all calls that need one.
@@ -120,12 +121,13 @@ func (s *selector) replace(previous *node) {
 		previous.retire()
 	}
 	probes := s.probeAll(s.open, selectionGrace)
-	n, err := choose(probes, avoid)
+	n, err := choose(apiconv.Map(probes, s.rejectForeign), avoid)
 	closeExcept(probes, n)
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err == nil {
+		s.clusterID = cmp.Or(s.clusterID, n.info.ClusterId)
 		s.node, n.since = n, time.Now()
 		n.current, n.retire = context.WithCancel(s.open)
 		s.tasks.Go(func() { s.closeWhenRetired(n) })
@@ -133,6 +135,29 @@ func (s *selector) replace(previous *node) {
 	s.selecting.node, s.selecting.err = n, err
 	close(s.selecting.done)
 	s.selecting = nil
+}
+
+var errForeignCluster = errors.New("the node is not in the cluster that this client has used; if that was replaced, restart the client")
+
+// rejectForeign excludes a node that does not know this backend's locks.
+func (s *selector) rejectForeign(p probe) probe {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if p.err == nil && s.clusterID != "" && p.node.info.ClusterId != s.clusterID {
+		return probe{addr: p.addr, err: errForeignCluster}
+	}
+	return p
+}
+
+// pinCluster checks the cluster of a response. The node may have had none when
+// it was selected.
+func (s *selector) pinCluster(id string) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.clusterID = cmp.Or(s.clusterID, id); id != s.clusterID {
+		return errForeignCluster
+	}
+	return nil
 }
 
 // closeWhenRetired lets the calls in progress finish first.
@@ -239,7 +264,7 @@ func rank(n *node, avoid string) int {
 func checkOneCluster(probes []probe) error {
 	var first *node
 	for _, p := range probes {
-		if p.node == nil || p.node.info.ClusterId == "" || !p.node.info.Available {
+		if p.node == nil || p.node.info.ClusterId == "" {
 			continue
 		}
 		if first = cmp.Or(first, p.node); first.info.ClusterId != p.node.info.ClusterId {

@@ -19,6 +19,7 @@ var (
 	ErrPermissionDenied = errors.New("permission denied")
 	ErrRateLimited      = errors.New("rate limited")
 	ErrQuotaExceeded    = errors.New("quota exceeded")
+	ErrGrantsPaused     = errors.New("grants paused")
 	ErrUnavailable      = errors.New("node unavailable")
 )
 
@@ -37,6 +38,7 @@ var classes = []errorClass{
 	{ErrPermissionDenied, dlmv1.Reason_REASON_PERMISSION_DENIED, connect.CodePermissionDenied, true},
 	{ErrQuotaExceeded, dlmv1.Reason_REASON_QUOTA_EXCEEDED, connect.CodeResourceExhausted, true},
 	{ErrRateLimited, dlmv1.Reason_REASON_RATE_LIMITED, connect.CodeResourceExhausted, false},
+	{ErrGrantsPaused, dlmv1.Reason_REASON_GRANTS_PAUSED, connect.CodeUnavailable, false},
 	{driver.ErrHeld, dlmv1.Reason_REASON_HELD, connect.CodeAborted, false},
 	{driver.ErrLost, dlmv1.Reason_REASON_LOST, connect.CodeFailedPrecondition, false},
 	{driver.ErrDeadlock, dlmv1.Reason_REASON_DEADLOCK, connect.CodeAborted, false},
@@ -72,10 +74,11 @@ type taggedError struct {
 func (e *taggedError) Error() string   { return e.message }
 func (e *taggedError) Unwrap() []error { return e.matches }
 
-// NotApplied makes err match driver.ErrNotApplied and keeps its message.
-func NotApplied(err error) error {
-	return &taggedError{err.Error(), []error{err, driver.ErrNotApplied}}
-}
+// Tag makes err match a sentinel and keeps its message.
+func Tag(err, sentinel error) error { return &taggedError{err.Error(), []error{err, sentinel}} }
+
+// NotApplied tags err with driver.ErrNotApplied.
+func NotApplied(err error) error { return Tag(err, driver.ErrNotApplied) }
 
 // Refusef returns the error for a request that did not reach the store.
 func Refusef(sentinel error, format string, args ...any) error {

@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"connectrpc.com/connect"
@@ -23,6 +24,17 @@ func (s clusterService) Role() (clusterID string, hasLeader, isLeader bool) {
 }
 
 func (s clusterService) Ready(ctx context.Context) error { return s.node.Ready(ctx) }
+
+func (clusterService) Classify(err error) error {
+	switch {
+	case apiconv.InDoubt(err):
+	case errors.Is(err, raftlock.ErrCapacity):
+		return apiconv.Tag(err, apiconv.ErrQuotaExceeded)
+	case errors.Is(err, raftlock.ErrRestoring):
+		return apiconv.Tag(err, apiconv.ErrGrantsPaused)
+	}
+	return err
+}
 
 func encodeMember(m raftlock.Member) *dlmv1.Member {
 	return &dlmv1.Member{

@@ -117,16 +117,31 @@ func (c *Config) defineLimitFlags(f *pflag.FlagSet) {
 func (c *Config) Load(env dlmurl.Env) error {
 	errs := c.applyEnv(env)
 	errs = append(errs, c.applyFile()...)
-	errs = slices.Concat(errs, c.checkRanges(), c.checkLogging(), c.checkListen(), c.loadCredentials())
+	errs = slices.Concat(errs, c.checkEmptyEnv(env), c.checkRanges(), c.checkLogging(), c.checkListen(), c.loadCredentials())
 	if c.Flags.Changed("store") {
 		return errors.Join(append(errs, c.loadStore(env)...)...)
 	}
 	return errors.Join(append(errs, c.loadRaft(env)...)...)
 }
 
+func envName(flag *pflag.Flag) string {
+	return "DLM_SERVE_" + strings.ToUpper(strings.ReplaceAll(flag.Name, "-", "_"))
+}
+
+// checkEmptyEnv keeps a variable that failed to render from selecting a default,
+// such as a new cluster or no authentication.
+func (c *Config) checkEmptyEnv(env dlmurl.Env) (errs []error) {
+	c.Flags.VisitAll(func(flag *pflag.Flag) {
+		if value, set := env(envName(flag)); set && strings.TrimSpace(value) == "" && !flag.Changed {
+			errs = append(errs, fmt.Errorf("%s is empty; give it a value or unset it", envName(flag)))
+		}
+	})
+	return errs
+}
+
 func (c *Config) applyEnv(env dlmurl.Env) (errs []error) {
 	c.Flags.VisitAll(func(flag *pflag.Flag) {
-		name := "DLM_SERVE_" + strings.ToUpper(strings.ReplaceAll(flag.Name, "-", "_"))
+		name := envName(flag)
 		value, _ := env(name)
 		if value = strings.TrimSpace(value); value == "" || flag.Changed {
 			return

@@ -36,10 +36,10 @@ func TestPrecedenceAndEncodings(t *testing.T) {
 
 func TestAllErrorsAreReported(t *testing.T) {
 	file := daemontest.File(t, "max_ttl: 1h\nmax-wait: soon\nlog-level: loud\ntls-key: k\nmax-locks: 0\n")
-	_, err := load(t, map[string]string{"DLM_SERVE_AWAIT_ADD": "maybe"}, "--config", file, "--clients-file", daemontest.File(t, "a: {}"))
+	_, err := load(t, map[string]string{"DLM_SERVE_AWAIT_ADD": "maybe", "DLM_SERVE_STORE": ""}, "--config", file, "--clients-file", daemontest.File(t, "a: {}"))
 	want := []string{
 		`line 1: unknown setting "max_ttl"; did you mean "max-ttl"?`, `line 2: max-wait: "soon" is not a duration`, `log-level is "loud"`,
-		"tls-cert and tls-key", "max-locks is 0", "DLM_SERVE_AWAIT_ADD", `client "a"`,
+		"tls-cert and tls-key", "max-locks is 0", "DLM_SERVE_AWAIT_ADD", `client "a"`, "DLM_SERVE_STORE is empty",
 	}
 	daemontest.WantText(t, fmt.Sprint(err), want...)
 	if lines := strings.Count(fmt.Sprint(err), "\n") + 1; lines != len(want) {

@@ -20,11 +20,13 @@ import (
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
+const curlExample = "../../examples/curl/lock.sh"
+
 func TestCurlExample(t *testing.T) {
 	t.Parallel()
 	n := serve(t).ready()
 	for range 2 {
-		spawn(t, nil, "../../examples/curl/lock.sh", "http://"+n.addr).wait(0, "acquired with token", "REASON_HELD", "valid for 59.399s", "released")
+		spawn(t, nil, curlExample, "http://"+n.addr).wait(0, "acquired with token", "REASON_HELD", "valid for 59.399s", "released")
 	}
 }
 

@@ -86,6 +86,7 @@ func TestSnapshotAndRestore(t *testing.T) {
 	}
 	run("cluster", "restore", file).wait(0, "paused for 24h")
 	run("cluster", "status").wait(0, "grants are paused")
+	spawn(t, nil, curlExample, "http://"+fresh.addr).wait(1, "503", "REASON_GRANTS_PAUSED")
 	cli(t, urlOf(serve(t, "--restore", file).ready()))("cluster", "status").wait(0, "grants are paused")
 }
 
@@ -96,4 +97,11 @@ func TestClusterScript(t *testing.T) {
 	run("run", "k", "--", "echo", "hello").wait(0, "hello")
 	script.signal(syscall.SIGTERM).wait(0, "leader")
 	run("ls").wait(69, "refused")
+}
+
+func TestFullClusterReportsItsQuota(t *testing.T) {
+	t.Parallel()
+	nodes := startCluster(t, "--total-max-locks=1")
+	cli(t, urlOf(nodes[0]))("acquire", "--ttl=1h", "k").wait(0)
+	spawn(t, nil, curlExample, "http://"+nodes[1].ready().addr).wait(1, "429", "REASON_QUOTA_EXCEEDED")
 }

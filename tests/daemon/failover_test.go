@@ -3,6 +3,7 @@ package daemon_test
 import (
 	"errors"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -104,4 +105,21 @@ func TestClientLeavesANodeWithoutItsStore(t *testing.T) {
 	if _, err := b.Inspect(f.Ctx(), "k"); !errors.As(err, new(*driver.UnreachableError)) {
 		t.Errorf("without any node: %v, want an UnreachableError", err)
 	}
+}
+
+func TestClientStaysWithItsCluster(t *testing.T) {
+	t.Parallel()
+	f, addr := rig.Fixture{T: t}, freeAddr(t)
+	first := serve(t, "--listen", addr)
+	b := dial(t, nil, addr)
+	f.Acquire(f.Manage(b, nil), "k", time.Hour)
+	first.signal(syscall.SIGKILL).wait(-1)
+	serve(t, "--listen", addr).ready() // on an empty directory
+	f.Until("the new cluster is refused", func() bool {
+		_, err := b.Acquire(f.Ctx(), driver.Request{Key: "k", Owner: "o", TTL: time.Hour, Limit: 1})
+		if err == nil {
+			t.Fatal("a held key was granted")
+		}
+		return strings.Contains(err.Error(), "not in the cluster")
+	})
 }

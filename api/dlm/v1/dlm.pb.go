@@ -89,6 +89,8 @@ const (
 	Reason_REASON_QUOTA_EXCEEDED    Reason = 9
 	// This node cannot serve the request. Another node may.
 	Reason_REASON_UNAVAILABLE Reason = 10
+	// The whole cluster has paused grants after a restore.
+	Reason_REASON_GRANTS_PAUSED Reason = 11
 )
 
 // Enum value maps for Reason.
@@ -105,6 +107,7 @@ var (
 		8:  "REASON_RATE_LIMITED",
 		9:  "REASON_QUOTA_EXCEEDED",
 		10: "REASON_UNAVAILABLE",
+		11: "REASON_GRANTS_PAUSED",
 	}
 	Reason_value = map[string]int32{
 		"REASON_UNSPECIFIED":       0,
@@ -118,6 +121,7 @@ var (
 		"REASON_RATE_LIMITED":      8,
 		"REASON_QUOTA_EXCEEDED":    9,
 		"REASON_UNAVAILABLE":       10,
+		"REASON_GRANTS_PAUSED":     11,
 	}
 )
 
@@ -948,7 +952,9 @@ type ForceReleaseRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// Zero removes all locks on the key.
-	Token         int64 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
+	Token int64 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
+	// Optional. See BatchRequest.
+	Deadline      *NodeTime `protobuf:"bytes,3,opt,name=deadline,proto3" json:"deadline,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -995,6 +1001,13 @@ func (x *ForceReleaseRequest) GetToken() int64 {
 		return x.Token
 	}
 	return 0
+}
+
+func (x *ForceReleaseRequest) GetDeadline() *NodeTime {
+	if x != nil {
+		return x.Deadline
+	}
+	return nil
 }
 
 type ForceReleaseResponse struct {
@@ -2037,6 +2050,7 @@ type BatchResponse struct {
 	// One for each step.
 	Results       []*StepResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
 	Now           *NodeTime     `protobuf:"bytes,2,opt,name=now,proto3" json:"now,omitempty"`
+	ClusterId     string        `protobuf:"bytes,3,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2083,6 +2097,13 @@ func (x *BatchResponse) GetNow() *NodeTime {
 		return x.Now
 	}
 	return nil
+}
+
+func (x *BatchResponse) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
 }
 
 type Step struct {
@@ -3594,10 +3615,11 @@ const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\fListResponse\x12%\n" +
 	"\x05locks\x18\x01 \x03(\v2\x0f.dlm.v1.KeyInfoR\x05locks\x12\x1d\n" +
 	"\n" +
-	"next_after\x18\x02 \x01(\tR\tnextAfter\"=\n" +
+	"next_after\x18\x02 \x01(\tR\tnextAfter\"k\n" +
 	"\x13ForceReleaseRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\x03R\x05token\"@\n" +
+	"\x05token\x18\x02 \x01(\x03R\x05token\x12,\n" +
+	"\bdeadline\x18\x03 \x01(\v2\x10.dlm.v1.NodeTimeR\bdeadline\"@\n" +
 	"\x14ForceReleaseResponse\x12(\n" +
 	"\aremoved\x18\x01 \x03(\v2\x0e.dlm.v1.HolderR\aremoved\"\x89\x01\n" +
 	"\aKeyInfo\x12\x10\n" +
@@ -3682,10 +3704,12 @@ const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\fBatchRequest\x12\"\n" +
 	"\x05steps\x18\x01 \x03(\v2\f.dlm.v1.StepR\x05steps\x12,\n" +
 	"\bdeadline\x18\x02 \x01(\v2\x10.dlm.v1.NodeTimeR\bdeadline\x12B\n" +
-	"\x0fliveness_window\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x0elivenessWindow\"a\n" +
+	"\x0fliveness_window\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x0elivenessWindow\"\x80\x01\n" +
 	"\rBatchResponse\x12,\n" +
 	"\aresults\x18\x01 \x03(\v2\x12.dlm.v1.StepResultR\aresults\x12\"\n" +
-	"\x03now\x18\x02 \x01(\v2\x10.dlm.v1.NodeTimeR\x03now\"\xed\x01\n" +
+	"\x03now\x18\x02 \x01(\v2\x10.dlm.v1.NodeTimeR\x03now\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x03 \x01(\tR\tclusterId\"\xed\x01\n" +
 	"\x04Step\x12)\n" +
 	"\aacquire\x18\x01 \x01(\v2\r.dlm.v1.ClaimH\x00R\aacquire\x121\n" +
 	"\vacquire_all\x18\x02 \x01(\v2\x0e.dlm.v1.ClaimsH\x00R\n" +
@@ -3786,7 +3810,7 @@ const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\x04Mode\x12\x14\n" +
 	"\x10MODE_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eMODE_EXCLUSIVE\x10\x01\x12\x0f\n" +
-	"\vMODE_SHARED\x10\x02*\x89\x02\n" +
+	"\vMODE_SHARED\x10\x02*\xa3\x02\n" +
 	"\x06Reason\x12\x16\n" +
 	"\x12REASON_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vREASON_HELD\x10\x01\x12\x0f\n" +
@@ -3799,7 +3823,8 @@ const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\x13REASON_RATE_LIMITED\x10\b\x12\x19\n" +
 	"\x15REASON_QUOTA_EXCEEDED\x10\t\x12\x16\n" +
 	"\x12REASON_UNAVAILABLE\x10\n" +
-	"2\xa8\x03\n" +
+	"\x12\x18\n" +
+	"\x14REASON_GRANTS_PAUSED\x10\v2\xa8\x03\n" +
 	"\vLockService\x12:\n" +
 	"\aTryLock\x12\x16.dlm.v1.TryLockRequest\x1a\x17.dlm.v1.TryLockResponse\x12:\n" +
 	"\aAcquire\x12\x16.dlm.v1.AcquireRequest\x1a\x17.dlm.v1.AcquireResponse\x127\n" +
@@ -3909,95 +3934,96 @@ var file_dlm_v1_dlm_proto_depIdxs = []int32{
 	56, // 11: dlm.v1.ExtendResponse.valid_for:type_name -> google.protobuf.Duration
 	17, // 12: dlm.v1.GetResponse.lock:type_name -> dlm.v1.KeyInfo
 	17, // 13: dlm.v1.ListResponse.locks:type_name -> dlm.v1.KeyInfo
-	18, // 14: dlm.v1.ForceReleaseResponse.removed:type_name -> dlm.v1.Holder
-	18, // 15: dlm.v1.KeyInfo.holders:type_name -> dlm.v1.Holder
-	19, // 16: dlm.v1.KeyInfo.waiters:type_name -> dlm.v1.Waiter
-	0,  // 17: dlm.v1.Holder.mode:type_name -> dlm.v1.Mode
-	56, // 18: dlm.v1.Holder.ttl:type_name -> google.protobuf.Duration
-	56, // 19: dlm.v1.Holder.held:type_name -> google.protobuf.Duration
-	56, // 20: dlm.v1.Holder.remaining:type_name -> google.protobuf.Duration
-	0,  // 21: dlm.v1.Waiter.mode:type_name -> dlm.v1.Mode
-	56, // 22: dlm.v1.Waiter.waiting:type_name -> google.protobuf.Duration
-	1,  // 23: dlm.v1.Error.reason:type_name -> dlm.v1.Reason
-	21, // 24: dlm.v1.Error.held:type_name -> dlm.v1.Held
-	22, // 25: dlm.v1.Error.lost:type_name -> dlm.v1.Lost
-	23, // 26: dlm.v1.Error.permits_mismatch:type_name -> dlm.v1.PermitsMismatch
-	24, // 27: dlm.v1.Error.deadlock:type_name -> dlm.v1.Deadlock
-	18, // 28: dlm.v1.Error.removed:type_name -> dlm.v1.Holder
-	56, // 29: dlm.v1.Held.remaining:type_name -> google.protobuf.Duration
-	55, // 30: dlm.v1.Deadlock.cycle:type_name -> dlm.v1.Deadlock.Wait
-	56, // 31: dlm.v1.NodeTime.uptime:type_name -> google.protobuf.Duration
-	28, // 32: dlm.v1.InfoResponse.properties:type_name -> dlm.v1.Properties
-	25, // 33: dlm.v1.InfoResponse.now:type_name -> dlm.v1.NodeTime
-	56, // 34: dlm.v1.Properties.min_ttl:type_name -> google.protobuf.Duration
-	56, // 35: dlm.v1.Properties.liveness_window:type_name -> google.protobuf.Duration
-	56, // 36: dlm.v1.Properties.poll_interval:type_name -> google.protobuf.Duration
-	31, // 37: dlm.v1.BatchRequest.steps:type_name -> dlm.v1.Step
-	25, // 38: dlm.v1.BatchRequest.deadline:type_name -> dlm.v1.NodeTime
-	56, // 39: dlm.v1.BatchRequest.liveness_window:type_name -> google.protobuf.Duration
-	32, // 40: dlm.v1.BatchResponse.results:type_name -> dlm.v1.StepResult
-	25, // 41: dlm.v1.BatchResponse.now:type_name -> dlm.v1.NodeTime
-	33, // 42: dlm.v1.Step.acquire:type_name -> dlm.v1.Claim
-	34, // 43: dlm.v1.Step.acquire_all:type_name -> dlm.v1.Claims
-	35, // 44: dlm.v1.Step.extend:type_name -> dlm.v1.Lease
-	35, // 45: dlm.v1.Step.release:type_name -> dlm.v1.Lease
-	35, // 46: dlm.v1.Step.downgrade:type_name -> dlm.v1.Lease
-	35, // 47: dlm.v1.StepResult.leases:type_name -> dlm.v1.Lease
-	20, // 48: dlm.v1.StepResult.error:type_name -> dlm.v1.Error
-	56, // 49: dlm.v1.Claim.ttl:type_name -> google.protobuf.Duration
-	0,  // 50: dlm.v1.Claim.mode:type_name -> dlm.v1.Mode
-	33, // 51: dlm.v1.Claims.claims:type_name -> dlm.v1.Claim
-	56, // 52: dlm.v1.Lease.ttl:type_name -> google.protobuf.Duration
-	0,  // 53: dlm.v1.Lease.mode:type_name -> dlm.v1.Mode
-	56, // 54: dlm.v1.Lease.age:type_name -> google.protobuf.Duration
-	38, // 55: dlm.v1.ListenResponse.events:type_name -> dlm.v1.Event
-	2,  // 56: dlm.v1.Event.kind:type_name -> dlm.v1.Event.Kind
-	35, // 57: dlm.v1.Event.lease:type_name -> dlm.v1.Lease
-	20, // 58: dlm.v1.Event.error:type_name -> dlm.v1.Error
-	41, // 59: dlm.v1.CheckResponse.findings:type_name -> dlm.v1.Finding
-	44, // 60: dlm.v1.StatusResponse.members:type_name -> dlm.v1.Member
-	56, // 61: dlm.v1.StatusResponse.grants_paused:type_name -> google.protobuf.Duration
-	44, // 62: dlm.v1.AddMemberResponse.member:type_name -> dlm.v1.Member
-	56, // 63: dlm.v1.RestoreRequest.grant_delay:type_name -> google.protobuf.Duration
-	3,  // 64: dlm.v1.LockService.TryLock:input_type -> dlm.v1.TryLockRequest
-	5,  // 65: dlm.v1.LockService.Acquire:input_type -> dlm.v1.AcquireRequest
-	7,  // 66: dlm.v1.LockService.Extend:input_type -> dlm.v1.ExtendRequest
-	9,  // 67: dlm.v1.LockService.Release:input_type -> dlm.v1.ReleaseRequest
-	11, // 68: dlm.v1.LockService.Get:input_type -> dlm.v1.GetRequest
-	13, // 69: dlm.v1.LockService.List:input_type -> dlm.v1.ListRequest
-	15, // 70: dlm.v1.LockService.ForceRelease:input_type -> dlm.v1.ForceReleaseRequest
-	26, // 71: dlm.v1.DriverService.Info:input_type -> dlm.v1.InfoRequest
-	29, // 72: dlm.v1.DriverService.Batch:input_type -> dlm.v1.BatchRequest
-	36, // 73: dlm.v1.DriverService.Listen:input_type -> dlm.v1.ListenRequest
-	39, // 74: dlm.v1.DriverService.Check:input_type -> dlm.v1.CheckRequest
-	42, // 75: dlm.v1.ClusterService.Status:input_type -> dlm.v1.StatusRequest
-	45, // 76: dlm.v1.ClusterService.AddMember:input_type -> dlm.v1.AddMemberRequest
-	47, // 77: dlm.v1.ClusterService.RemoveMember:input_type -> dlm.v1.RemoveMemberRequest
-	49, // 78: dlm.v1.ClusterService.TransferLeadership:input_type -> dlm.v1.TransferLeadershipRequest
-	51, // 79: dlm.v1.ClusterService.Snapshot:input_type -> dlm.v1.SnapshotRequest
-	53, // 80: dlm.v1.ClusterService.Restore:input_type -> dlm.v1.RestoreRequest
-	4,  // 81: dlm.v1.LockService.TryLock:output_type -> dlm.v1.TryLockResponse
-	6,  // 82: dlm.v1.LockService.Acquire:output_type -> dlm.v1.AcquireResponse
-	8,  // 83: dlm.v1.LockService.Extend:output_type -> dlm.v1.ExtendResponse
-	10, // 84: dlm.v1.LockService.Release:output_type -> dlm.v1.ReleaseResponse
-	12, // 85: dlm.v1.LockService.Get:output_type -> dlm.v1.GetResponse
-	14, // 86: dlm.v1.LockService.List:output_type -> dlm.v1.ListResponse
-	16, // 87: dlm.v1.LockService.ForceRelease:output_type -> dlm.v1.ForceReleaseResponse
-	27, // 88: dlm.v1.DriverService.Info:output_type -> dlm.v1.InfoResponse
-	30, // 89: dlm.v1.DriverService.Batch:output_type -> dlm.v1.BatchResponse
-	37, // 90: dlm.v1.DriverService.Listen:output_type -> dlm.v1.ListenResponse
-	40, // 91: dlm.v1.DriverService.Check:output_type -> dlm.v1.CheckResponse
-	43, // 92: dlm.v1.ClusterService.Status:output_type -> dlm.v1.StatusResponse
-	46, // 93: dlm.v1.ClusterService.AddMember:output_type -> dlm.v1.AddMemberResponse
-	48, // 94: dlm.v1.ClusterService.RemoveMember:output_type -> dlm.v1.RemoveMemberResponse
-	50, // 95: dlm.v1.ClusterService.TransferLeadership:output_type -> dlm.v1.TransferLeadershipResponse
-	52, // 96: dlm.v1.ClusterService.Snapshot:output_type -> dlm.v1.SnapshotResponse
-	54, // 97: dlm.v1.ClusterService.Restore:output_type -> dlm.v1.RestoreResponse
-	81, // [81:98] is the sub-list for method output_type
-	64, // [64:81] is the sub-list for method input_type
-	64, // [64:64] is the sub-list for extension type_name
-	64, // [64:64] is the sub-list for extension extendee
-	0,  // [0:64] is the sub-list for field type_name
+	25, // 14: dlm.v1.ForceReleaseRequest.deadline:type_name -> dlm.v1.NodeTime
+	18, // 15: dlm.v1.ForceReleaseResponse.removed:type_name -> dlm.v1.Holder
+	18, // 16: dlm.v1.KeyInfo.holders:type_name -> dlm.v1.Holder
+	19, // 17: dlm.v1.KeyInfo.waiters:type_name -> dlm.v1.Waiter
+	0,  // 18: dlm.v1.Holder.mode:type_name -> dlm.v1.Mode
+	56, // 19: dlm.v1.Holder.ttl:type_name -> google.protobuf.Duration
+	56, // 20: dlm.v1.Holder.held:type_name -> google.protobuf.Duration
+	56, // 21: dlm.v1.Holder.remaining:type_name -> google.protobuf.Duration
+	0,  // 22: dlm.v1.Waiter.mode:type_name -> dlm.v1.Mode
+	56, // 23: dlm.v1.Waiter.waiting:type_name -> google.protobuf.Duration
+	1,  // 24: dlm.v1.Error.reason:type_name -> dlm.v1.Reason
+	21, // 25: dlm.v1.Error.held:type_name -> dlm.v1.Held
+	22, // 26: dlm.v1.Error.lost:type_name -> dlm.v1.Lost
+	23, // 27: dlm.v1.Error.permits_mismatch:type_name -> dlm.v1.PermitsMismatch
+	24, // 28: dlm.v1.Error.deadlock:type_name -> dlm.v1.Deadlock
+	18, // 29: dlm.v1.Error.removed:type_name -> dlm.v1.Holder
+	56, // 30: dlm.v1.Held.remaining:type_name -> google.protobuf.Duration
+	55, // 31: dlm.v1.Deadlock.cycle:type_name -> dlm.v1.Deadlock.Wait
+	56, // 32: dlm.v1.NodeTime.uptime:type_name -> google.protobuf.Duration
+	28, // 33: dlm.v1.InfoResponse.properties:type_name -> dlm.v1.Properties
+	25, // 34: dlm.v1.InfoResponse.now:type_name -> dlm.v1.NodeTime
+	56, // 35: dlm.v1.Properties.min_ttl:type_name -> google.protobuf.Duration
+	56, // 36: dlm.v1.Properties.liveness_window:type_name -> google.protobuf.Duration
+	56, // 37: dlm.v1.Properties.poll_interval:type_name -> google.protobuf.Duration
+	31, // 38: dlm.v1.BatchRequest.steps:type_name -> dlm.v1.Step
+	25, // 39: dlm.v1.BatchRequest.deadline:type_name -> dlm.v1.NodeTime
+	56, // 40: dlm.v1.BatchRequest.liveness_window:type_name -> google.protobuf.Duration
+	32, // 41: dlm.v1.BatchResponse.results:type_name -> dlm.v1.StepResult
+	25, // 42: dlm.v1.BatchResponse.now:type_name -> dlm.v1.NodeTime
+	33, // 43: dlm.v1.Step.acquire:type_name -> dlm.v1.Claim
+	34, // 44: dlm.v1.Step.acquire_all:type_name -> dlm.v1.Claims
+	35, // 45: dlm.v1.Step.extend:type_name -> dlm.v1.Lease
+	35, // 46: dlm.v1.Step.release:type_name -> dlm.v1.Lease
+	35, // 47: dlm.v1.Step.downgrade:type_name -> dlm.v1.Lease
+	35, // 48: dlm.v1.StepResult.leases:type_name -> dlm.v1.Lease
+	20, // 49: dlm.v1.StepResult.error:type_name -> dlm.v1.Error
+	56, // 50: dlm.v1.Claim.ttl:type_name -> google.protobuf.Duration
+	0,  // 51: dlm.v1.Claim.mode:type_name -> dlm.v1.Mode
+	33, // 52: dlm.v1.Claims.claims:type_name -> dlm.v1.Claim
+	56, // 53: dlm.v1.Lease.ttl:type_name -> google.protobuf.Duration
+	0,  // 54: dlm.v1.Lease.mode:type_name -> dlm.v1.Mode
+	56, // 55: dlm.v1.Lease.age:type_name -> google.protobuf.Duration
+	38, // 56: dlm.v1.ListenResponse.events:type_name -> dlm.v1.Event
+	2,  // 57: dlm.v1.Event.kind:type_name -> dlm.v1.Event.Kind
+	35, // 58: dlm.v1.Event.lease:type_name -> dlm.v1.Lease
+	20, // 59: dlm.v1.Event.error:type_name -> dlm.v1.Error
+	41, // 60: dlm.v1.CheckResponse.findings:type_name -> dlm.v1.Finding
+	44, // 61: dlm.v1.StatusResponse.members:type_name -> dlm.v1.Member
+	56, // 62: dlm.v1.StatusResponse.grants_paused:type_name -> google.protobuf.Duration
+	44, // 63: dlm.v1.AddMemberResponse.member:type_name -> dlm.v1.Member
+	56, // 64: dlm.v1.RestoreRequest.grant_delay:type_name -> google.protobuf.Duration
+	3,  // 65: dlm.v1.LockService.TryLock:input_type -> dlm.v1.TryLockRequest
+	5,  // 66: dlm.v1.LockService.Acquire:input_type -> dlm.v1.AcquireRequest
+	7,  // 67: dlm.v1.LockService.Extend:input_type -> dlm.v1.ExtendRequest
+	9,  // 68: dlm.v1.LockService.Release:input_type -> dlm.v1.ReleaseRequest
+	11, // 69: dlm.v1.LockService.Get:input_type -> dlm.v1.GetRequest
+	13, // 70: dlm.v1.LockService.List:input_type -> dlm.v1.ListRequest
+	15, // 71: dlm.v1.LockService.ForceRelease:input_type -> dlm.v1.ForceReleaseRequest
+	26, // 72: dlm.v1.DriverService.Info:input_type -> dlm.v1.InfoRequest
+	29, // 73: dlm.v1.DriverService.Batch:input_type -> dlm.v1.BatchRequest
+	36, // 74: dlm.v1.DriverService.Listen:input_type -> dlm.v1.ListenRequest
+	39, // 75: dlm.v1.DriverService.Check:input_type -> dlm.v1.CheckRequest
+	42, // 76: dlm.v1.ClusterService.Status:input_type -> dlm.v1.StatusRequest
+	45, // 77: dlm.v1.ClusterService.AddMember:input_type -> dlm.v1.AddMemberRequest
+	47, // 78: dlm.v1.ClusterService.RemoveMember:input_type -> dlm.v1.RemoveMemberRequest
+	49, // 79: dlm.v1.ClusterService.TransferLeadership:input_type -> dlm.v1.TransferLeadershipRequest
+	51, // 80: dlm.v1.ClusterService.Snapshot:input_type -> dlm.v1.SnapshotRequest
+	53, // 81: dlm.v1.ClusterService.Restore:input_type -> dlm.v1.RestoreRequest
+	4,  // 82: dlm.v1.LockService.TryLock:output_type -> dlm.v1.TryLockResponse
+	6,  // 83: dlm.v1.LockService.Acquire:output_type -> dlm.v1.AcquireResponse
+	8,  // 84: dlm.v1.LockService.Extend:output_type -> dlm.v1.ExtendResponse
+	10, // 85: dlm.v1.LockService.Release:output_type -> dlm.v1.ReleaseResponse
+	12, // 86: dlm.v1.LockService.Get:output_type -> dlm.v1.GetResponse
+	14, // 87: dlm.v1.LockService.List:output_type -> dlm.v1.ListResponse
+	16, // 88: dlm.v1.LockService.ForceRelease:output_type -> dlm.v1.ForceReleaseResponse
+	27, // 89: dlm.v1.DriverService.Info:output_type -> dlm.v1.InfoResponse
+	30, // 90: dlm.v1.DriverService.Batch:output_type -> dlm.v1.BatchResponse
+	37, // 91: dlm.v1.DriverService.Listen:output_type -> dlm.v1.ListenResponse
+	40, // 92: dlm.v1.DriverService.Check:output_type -> dlm.v1.CheckResponse
+	43, // 93: dlm.v1.ClusterService.Status:output_type -> dlm.v1.StatusResponse
+	46, // 94: dlm.v1.ClusterService.AddMember:output_type -> dlm.v1.AddMemberResponse
+	48, // 95: dlm.v1.ClusterService.RemoveMember:output_type -> dlm.v1.RemoveMemberResponse
+	50, // 96: dlm.v1.ClusterService.TransferLeadership:output_type -> dlm.v1.TransferLeadershipResponse
+	52, // 97: dlm.v1.ClusterService.Snapshot:output_type -> dlm.v1.SnapshotResponse
+	54, // 98: dlm.v1.ClusterService.Restore:output_type -> dlm.v1.RestoreResponse
+	82, // [82:99] is the sub-list for method output_type
+	65, // [65:82] is the sub-list for method input_type
+	65, // [65:65] is the sub-list for extension type_name
+	65, // [65:65] is the sub-list for extension extendee
+	0,  // [0:65] is the sub-list for field type_name
 }
 
 func init() { file_dlm_v1_dlm_proto_init() }

@@ -5,12 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"sync"
 	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 	"github.com/go-dlm/dlm/driver"
@@ -22,24 +20,12 @@ import (
 const maxBatchTime = time.Minute
 
 // driverService implements dlm.v1.DriverService.
-type driverService struct {
-	*Server
-	process uint64
-	started time.Time
-}
-
-func newDriverService(s *Server) driverService {
-	return driverService{Server: s, process: rand.Uint64() | 1, started: time.Now()}
-}
-
-func (s driverService) now() *dlmv1.NodeTime {
-	return &dlmv1.NodeTime{Process: s.process, Uptime: durationpb.New(time.Since(s.started))}
-}
+type driverService struct{ *Server }
 
 func (s driverService) Info(ctx context.Context, _ *dlmv1.InfoRequest) (*dlmv1.InfoResponse, error) {
 	client, props := access.FromContext(ctx), s.store.props
 	props.Resize = props.Resize && client.Require(access.Resize) == nil
-	res := &dlmv1.InfoResponse{Properties: apiconv.EncodeProperties(props), Now: s.now(), Available: true, Client: client.Name}
+	res := &dlmv1.InfoResponse{Properties: apiconv.EncodeProperties(props), Now: clock.now(), Available: true, Client: client.Name}
 	if s.cfg.Cluster != nil {
 		res.ClusterId, res.Available, res.Leader = s.cfg.Cluster.Role()
 	}
@@ -52,18 +38,11 @@ func (s driverService) Check(ctx context.Context, _ *dlmv1.CheckRequest) (*dlmv1
 	return &dlmv1.CheckResponse{Findings: apiconv.Map(findings, apiconv.EncodeFinding)}, err
 }
 
-var errExpired = apiconv.Refusef(apiconv.ErrUnavailable, "the request expired before the node could start it")
-
 func (s driverService) Batch(ctx context.Context, req *dlmv1.BatchRequest) (*dlmv1.BatchResponse, error) {
 	if len(req.Steps) > apiconv.MaxSteps {
 		return nil, apiconv.Invalidf("the batch has %d steps, must have at most %d", len(req.Steps), apiconv.MaxSteps)
 	}
-	// A node that was frozen must not run what its clients have since sent elsewhere.
-	timeout := maxBatchTime
-	if req.Deadline.GetProcess() == s.process {
-		timeout = min(timeout, time.Until(s.started.Add(req.Deadline.Uptime.AsDuration())))
-	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithTimeout(ctx, clock.timeout(req.Deadline, maxBatchTime))
 	defer cancel()
 
 	results := make([]*dlmv1.StepResult, len(req.Steps))
@@ -91,7 +70,11 @@ func (s driverService) Batch(ctx context.Context, req *dlmv1.BatchRequest) (*dlm
 		results[i] = stepResult([]driver.Lease{batch[j].Lease}, batch[j].Err)
 	}
 	running.Wait()
-	return &dlmv1.BatchResponse{Results: results, Now: s.now()}, nil
+	res := &dlmv1.BatchResponse{Results: results, Now: clock.now()}
+	if s.cfg.Cluster != nil {
+		res.ClusterId, _, _ = s.cfg.Cluster.Role()
+	}
+	return res, nil
 }
 
 func stepResult(leases []driver.Lease, err error) *dlmv1.StepResult {

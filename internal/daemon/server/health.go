@@ -6,12 +6,31 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"sync/atomic"
 
 	"connectrpc.com/connect"
 	"connectrpc.com/grpchealth"
 
 	"github.com/go-dlm/dlm/driver"
 )
+
+const (
+	maxProbeBytes = 1024
+	maxProbes     = 256
+)
+
+// limitProbes bounds the memory that callers without credentials can occupy.
+func limitProbes(next http.Handler) http.Handler {
+	var running atomic.Int64
+	return http.MaxBytesHandler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		defer running.Add(-1)
+		if running.Add(1) > maxProbes {
+			http.Error(w, "too many probes in progress", http.StatusTooManyRequests)
+			return
+		}
+		next.ServeHTTP(w, r)
+	}), maxProbeBytes)
+}
 
 // ready probes the store. Concurrent callers share one probe, as they are not
 // authenticated. For the same reason the cause of a failure is only logged.

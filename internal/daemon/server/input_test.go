@@ -85,6 +85,8 @@ func TestOversizedRequests(t *testing.T) {
 	f.post("Acquire", lockK+strings.Repeat(" ", 8192)).want(t, 429, "8192")
 	f.post("TryLock", lockK, "X-Padding", strings.Repeat("x", 30_000)).want(t, 431)
 
+	f.send(t.Context(), http.MethodPost, "/grpc.health.v1.Health/Check", "{}"+strings.Repeat(" ", 1024)).want(t, 429, "1024")
+
 	var compressed bytes.Buffer
 	w := gzip.NewWriter(&compressed)
 	_, err := w.Write(make([]byte, 4*apiconv.MaxMessageBytes))
@@ -121,7 +123,7 @@ func FuzzBatch(f *testing.F) {
 	})
 }
 
-func TestExpiredBatchIsNotRun(t *testing.T) {
+func TestExpiredRequestIsNotRun(t *testing.T) {
 	f := start(t, server.Config{})
 	var info struct{ Now json.RawMessage }
 	must(t, json.Unmarshal([]byte(f.post("DriverService/Info", "{}").body), &info))
@@ -129,4 +131,9 @@ func TestExpiredBatchIsNotRun(t *testing.T) {
 	f.post("DriverService/Batch", fmt.Sprintf(batch, info.Now)).want(t, 200, "expired", `"notApplied":true`)
 	f.post("List", "{}").want(t, 200, `"locks":[]`)
 	f.post("DriverService/Batch", fmt.Sprintf(batch, `{"process":2}`)).want(t, 200, `"token":"1"`)
+	f.post("ForceRelease", fmt.Sprintf(`{"key":"k","deadline":%s}`, info.Now)).want(t, 503, "expired")
+	f.post("TryLock", lockK).want(t, 409)
+	_, err := f.connect("").ForceRelease(t.Context(), "other", 0)
+	must(t, err)
+	f.audit.Await(t, `other.*deadline`)
 }

@@ -18,7 +18,7 @@ type claimID struct{ key, owner string }
 // claim is a grant or a ticket that the store may have.
 type claim struct {
 	id      claimID
-	usage   *usage // of its client
+	account *account
 	manager string // the subscription for its events
 	waiting bool
 	expires time.Time
@@ -30,6 +30,13 @@ type claim struct {
 // usage counts claims. Each waiter also counts as a lock.
 type usage struct{ locks, waiters int }
 
+// account is one client's part of the ledger.
+type account struct {
+	usage
+	grants     map[*claim]struct{} // claims that are neither waiting nor pending
+	nextSample time.Time
+}
+
 // ledger tracks the claims made through this node, for quotas and event routing.
 // Mutual exclusion never depends on it.
 type ledger struct {
@@ -39,12 +46,12 @@ type ledger struct {
 	mu       sync.Mutex
 	claims   map[claimID]*claim
 	byExpiry claimHeap
-	clients  map[string]*usage
+	clients  map[string]*account
 	total    usage
 }
 
 func newLedger(limits Limits) *ledger {
-	return &ledger{limits: limits, claims: make(map[claimID]*claim), clients: make(map[string]*usage)}
+	return &ledger{limits: limits, claims: make(map[claimID]*claim), clients: make(map[string]*account)}
 }
 
 // reserve admits an acquisition, which must then be settled. Repeating a known
@@ -55,12 +62,12 @@ func (l *ledger) reserve(client *access.Client, id claimID, manager string, enqu
 	l.expire()
 	known := l.claims[id]
 	if enqueue && (known == nil || !known.waiting) {
-		if err := checkQuota(client, "waiters", l.usageOf(client).waiters, client.MaxWaiters, l.total.waiters, l.limits.MaxWaiters); err != nil {
+		if err := checkQuota(client, "waiters", l.accountOf(client).waiters, client.MaxWaiters, l.total.waiters, l.limits.MaxWaiters); err != nil {
 			return nil, err
 		}
 	}
 	if known == nil {
-		if err := checkQuota(client, "locks", l.usageOf(client).locks, client.MaxLocks, l.total.locks, l.limits.MaxLocks); err != nil {
+		if err := checkQuota(client, "locks", l.accountOf(client).locks, client.MaxLocks, l.total.locks, l.limits.MaxLocks); err != nil {
 			return nil, err
 		}
 		if err := client.Charge(); err != nil {
@@ -127,9 +134,9 @@ func (l *ledger) totals() usage {
 
 // The methods below require the mutex.
 
-func (l *ledger) usageOf(client *access.Client) *usage {
+func (l *ledger) accountOf(client *access.Client) *account {
 	if l.clients[client.Name] == nil {
-		l.clients[client.Name] = new(usage)
+		l.clients[client.Name] = &account{grants: make(map[*claim]struct{})}
 	}
 	return l.clients[client.Name]
 }
@@ -138,13 +145,14 @@ func (l *ledger) usageOf(client *access.Client) *usage {
 func (l *ledger) pin(client *access.Client, id claimID) *claim {
 	c := l.claims[id]
 	if c == nil {
-		c = &claim{id: id, usage: l.usageOf(client)}
+		c = &claim{id: id, account: l.accountOf(client)}
 		l.claims[id] = c
-		c.usage.locks++
+		c.account.locks++
 		l.total.locks++
 	} else if c.pending == 0 {
 		heap.Remove(&l.byExpiry, c.index)
 	}
+	delete(c.account.grants, c)
 	c.pending++
 	return c
 }
@@ -157,6 +165,9 @@ func (l *ledger) unpin(c *claim, granted bool, lifetime time.Duration) {
 	if c.pending--; c.pending == 0 {
 		l.setWaiting(c, c.waiting && !granted)
 		heap.Push(&l.byExpiry, c)
+		if !c.waiting {
+			c.account.grants[c] = struct{}{}
+		}
 	}
 	l.expire()
 }
@@ -169,7 +180,7 @@ func (l *ledger) setWaiting(c *claim, waiting bool) {
 	if c.waiting = waiting; waiting {
 		delta = 1
 	}
-	c.usage.waiters += delta
+	c.account.waiters += delta
 	l.total.waiters += delta
 }
 
@@ -182,8 +193,9 @@ func (l *ledger) expire() {
 func (l *ledger) remove(c *claim) {
 	heap.Remove(&l.byExpiry, c.index)
 	delete(l.claims, c.id)
+	delete(c.account.grants, c)
 	l.setWaiting(c, false)
-	c.usage.locks--
+	c.account.locks--
 	l.total.locks--
 }
 

@@ -3,6 +3,7 @@ package server_test
 import (
 	"net/http"
 	"net/http/httptest"
+	"strconv"
 	"testing"
 
 	"github.com/go-dlm/dlm/backends/remotelock"
@@ -77,4 +78,16 @@ func TestRequestLimit(t *testing.T) {
 	}
 	f.post("TryLock", lockK, as("a")...).want(t, 429, "1024 requests in progress")
 	f.post("TryLock", lockK, as("b")...).want(t, 200)
+}
+
+func TestReleaseThroughAnotherNodeFreesQuota(t *testing.T) {
+	f := start(t, server.Config{}, client("a", "max-locks: 2"))
+	other := &fixture{t: t, Server: daemontest.Start(t, server.Config{Backend: f.store, Auth: f.auth})}
+	here, there := f.connect("a"), other.connect("a")
+	f.grant(here, request("kept", "o"))
+	for i := range 5 {
+		must(t, there.Release(t.Context(), f.grant(here, request("k", strconv.Itoa(i)))))
+	}
+	f.grant(here, request("second", "o"))
+	f.refuse(here, request("third", "o"), remotelock.ErrQuotaExceeded)
 }

@@ -107,10 +107,11 @@ func (s lockService) List(ctx context.Context, req *dlmv1.ListRequest) (*dlmv1.L
 }
 
 func (s lockService) ForceRelease(ctx context.Context, req *dlmv1.ForceReleaseRequest) (*dlmv1.ForceReleaseResponse, error) {
-	if ctx.Err() != nil {
+	timeout := clock.timeout(req.Deadline, storeTimeout)
+	if ctx.Err() != nil || timeout <= 0 {
 		return nil, errExpired
 	}
-	ctx, cancel := detach(ctx) // the audit log needs the outcome
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout) // the audit log needs the outcome
 	defer cancel()
 	holders, err := s.store.forceRelease(ctx, req.Key, req.Token)
 	removed := apiconv.Map(holders, apiconv.EncodeHolder)

@@ -55,6 +55,8 @@ type Cluster interface {
 	dlmv1connect.ClusterServiceHandler
 	// Role returns the node's local view without blocking.
 	Role() (clusterID string, hasLeader, isLeader bool)
+	// Classify makes the node's refusal of an acquisition match an error of apiconv.
+	Classify(err error) error
 	// Ready reports why the node cannot serve requests.
 	Ready(ctx context.Context) error
 }
@@ -102,7 +104,7 @@ func New(cfg Config) (*Server, error) {
 	claims := newLedger(cfg.Limits)
 	s.hub = newHub(claims)
 	s.metrics = newMetrics(cfg.Registry, claims, &s.connections)
-	s.store = &store{backend: cfg.Backend, props: cfg.Backend.Properties(), ledger: claims, hub: s.hub, metrics: s.metrics}
+	s.store = &store{backend: cfg.Backend, cluster: cfg.Cluster, props: cfg.Backend.Properties(), ledger: claims, hub: s.hub, metrics: s.metrics}
 	s.http = s.newHTTPServer()
 	s.routes()
 	if notifier, ok := driver.As[driver.Notifier](cfg.Backend); ok {
@@ -135,7 +137,7 @@ func (s *Server) routes() {
 	)
 	mount := func(path string, h http.Handler) { s.mux.Handle(path, s.guard(requireRPC(h))) }
 	mount(dlmv1connect.NewLockServiceHandler(lockService{s}, options))
-	mount(dlmv1connect.NewDriverServiceHandler(newDriverService(s), options))
+	mount(dlmv1connect.NewDriverServiceHandler(driverService{s}, options))
 	var cluster dlmv1connect.ClusterServiceHandler = dlmv1connect.UnimplementedClusterServiceHandler{}
 	if s.cfg.Cluster != nil {
 		cluster = s.cfg.Cluster
@@ -147,9 +149,10 @@ func (s *Server) routes() {
 	s.Handle("GET /metrics", access.Read, promhttp.HandlerFor(s.cfg.Registry, promhttp.HandlerOpts{}))
 
 	// Probes need no credentials.
-	s.mux.Handle(grpchealth.NewHandler(healthService{s}, options))
+	path, health := grpchealth.NewHandler(healthService{s}, options, connect.WithReadMaxBytes(maxProbeBytes))
+	s.mux.Handle(path, limitProbes(health))
 	s.mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
-	s.mux.HandleFunc("GET /readyz", s.serveReady)
+	s.mux.Handle("GET /readyz", limitProbes(http.HandlerFunc(s.serveReady)))
 }
 
 var services = []string{dlmv1connect.LockServiceName, dlmv1connect.DriverServiceName, dlmv1connect.ClusterServiceName}

@@ -18,6 +18,7 @@ import (
 // its arguments, checks permissions and quotas, and binds owners to the client.
 type store struct {
 	backend driver.Backend
+	cluster Cluster // or nil
 	props   driver.Properties
 	ledger  *ledger
 	hub     *hub
@@ -39,21 +40,24 @@ func capability[T any](s *store, feature string) (T, error) {
 
 // claim runs call on the bound requests, within the client's quotas.
 func (s *store) claim(
-	client *access.Client, reqs []driver.Request, call func([]driver.Request) ([]driver.Lease, error),
+	ctx context.Context, reqs []driver.Request, call func([]driver.Request) ([]driver.Lease, error),
 ) (leases []driver.Lease, err error) {
-	bound := make([]driver.Request, len(reqs))
+	client, bound := access.FromContext(ctx), make([]driver.Request, len(reqs))
 	for i, req := range reqs {
 		if err := s.checkRequest(client, req); err != nil {
 			return nil, err
 		}
 		bound[i] = s.bind(client, req)
-		c, refusal := s.ledger.reserve(client, claimID{req.Key, bound[i].Owner}, client.Bind(req.Manager), req.Enqueue)
+		c, refusal := s.reserve(ctx, client, req)
 		if refusal != nil {
 			return nil, refusal
 		}
 		defer func() { s.ledger.settle(c, err == nil, s.lifetime(bound[i], err)) }()
 	}
 	if leases, err = call(bound); err != nil {
+		if s.cluster != nil {
+			err = s.cluster.Classify(err)
+		}
 		return nil, unbindError(client, err)
 	}
 	for i := range leases {
@@ -116,7 +120,7 @@ func (s *store) acquire(ctx context.Context, req driver.Request, from int) (_ dr
 			return resizer.Resize(ctx, req, from)
 		}
 	}
-	leases, err := s.claim(client, []driver.Request{req}, func(bound []driver.Request) ([]driver.Lease, error) {
+	leases, err := s.claim(ctx, []driver.Request{req}, func(bound []driver.Request) ([]driver.Lease, error) {
 		lease, err := call(ctx, bound[0])
 		return []driver.Lease{lease}, err
 	})
@@ -132,7 +136,7 @@ func (s *store) acquireAll(ctx context.Context, reqs []driver.Request) (_ []driv
 	if err := cmp.Or(err, checkMulti(reqs)); err != nil {
 		return nil, err
 	}
-	return s.claim(access.FromContext(ctx), reqs, func(bound []driver.Request) ([]driver.Lease, error) {
+	return s.claim(ctx, reqs, func(bound []driver.Request) ([]driver.Lease, error) {
 		return multi.AcquireAll(ctx, bound)
 	})
 }

@@ -1,0 +1,35 @@
+package server
+
+import (
+	"math/rand/v2"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
+	"github.com/go-dlm/dlm/internal/apiconv"
+)
+
+var errExpired = apiconv.Refusef(apiconv.ErrUnavailable, "the request expired before the node could start it")
+
+// nodeClock lets clients set deadlines on this process's monotonic clock. A node
+// that was frozen must not run what its clients have since sent elsewhere.
+type nodeClock struct {
+	process uint64
+	started time.Time
+}
+
+var clock = nodeClock{process: rand.Uint64() | 1, started: time.Now()}
+
+func (c nodeClock) now() *dlmv1.NodeTime {
+	return &dlmv1.NodeTime{Process: c.process, Uptime: durationpb.New(time.Since(c.started))}
+}
+
+// timeout returns the time until a deadline, at most limit. It ignores a missing
+// deadline, and one for another process.
+func (c nodeClock) timeout(deadline *dlmv1.NodeTime, limit time.Duration) time.Duration {
+	if deadline.GetProcess() != c.process {
+		return limit
+	}
+	return min(limit, time.Until(c.started.Add(deadline.Uptime.AsDuration())))
+}

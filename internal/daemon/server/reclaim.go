@@ -1,0 +1,71 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/apiconv"
+	"github.com/go-dlm/dlm/internal/daemon/access"
+)
+
+const (
+	reclaimSample = 8
+	// reclaimPause spares the store while a client really is at its quota.
+	reclaimPause = time.Second
+)
+
+// reserve admits an acquisition. The ledger does not see releases through other
+// nodes, so a client at its quota first has some of its locks verified.
+func (s *store) reserve(ctx context.Context, client *access.Client, req driver.Request) (*claim, error) {
+	for {
+		c, err := s.ledger.reserve(client, claimID{req.Key, client.Bind(req.Owner)}, client.Bind(req.Manager), req.Enqueue)
+		if !errors.Is(err, apiconv.ErrQuotaExceeded) || !s.reclaim(ctx, client) {
+			return c, err
+		}
+	}
+}
+
+// reclaim reports whether it found locks that the store no longer has.
+func (s *store) reclaim(ctx context.Context, client *access.Client) (found bool) {
+	inspector, ok := driver.As[driver.Inspector](s.backend)
+	since, sample := s.ledger.sequence.Load(), s.ledger.sample(client)
+	if !ok || len(sample) == 0 {
+		return false
+	}
+	for _, id := range sample {
+		info, err := inspector.Inspect(ctx, id.key)
+		if err == nil && !slices.ContainsFunc(info.Holders, func(h driver.HolderInfo) bool { return h.Owner == id.owner }) {
+			s.ledger.released(id, since)
+			found = true
+		}
+	}
+	if !found {
+		s.ledger.pauseSampling(client)
+	}
+	return found
+}
+
+// sample returns a few arbitrary grants of a client that has no room for a lock.
+func (l *ledger) sample(client *access.Client) (ids []claimID) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	a := l.accountOf(client)
+	if a.locks < client.MaxLocks && l.total.locks < l.limits.MaxLocks || time.Now().Before(a.nextSample) {
+		return nil
+	}
+	for c := range a.grants {
+		if ids = append(ids, c.id); len(ids) == reclaimSample {
+			break
+		}
+	}
+	return ids
+}
+
+func (l *ledger) pauseSampling(client *access.Client) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.accountOf(client).nextSample = time.Now().Add(reclaimPause)
+}
