@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/backends/raftlock/internal/state"
+	"github.com/go-dlm/dlm/backends/raftlock/internal/storage"
 	"github.com/go-dlm/dlm/driver"
 )
 
@@ -34,6 +35,24 @@ func (b Backup) op(kind state.Kind) state.Op {
 	return state.Op{Kind: kind, Token: floor, Request: driver.Request{TTL: b.GrantDelay}}
 }
 
+// checkApplied refuses an existing cluster that was not created from the backup.
+// Ignoring the backup would grant keys whose old holders are still working.
+func (b Backup) checkApplied(c storage.Cluster) error {
+	if c.ID == "" || c.TokenFloor >= b.TokenFloor && c.GrantDelay >= b.GrantDelay {
+		return nil
+	}
+	return &ConfigError{Field: "Restore", Problem: "cannot be applied: cluster " + c.ID + " was created without this backup; " +
+		"start all nodes on empty directories, or start without the backup and restore into the running cluster"}
+}
+
+func (n *Node) logRestore(delay time.Duration) {
+	n.cfg.Logger.Info("backup restored", "grant_delay", delay)
+	if delay < n.cfg.MaxTTL {
+		n.cfg.Logger.Warn("the grant delay is below the maximum TTL; if the old cluster granted longer leases, restore again with a longer delay",
+			"grant_delay", delay, "max_ttl", n.cfg.MaxTTL)
+	}
+}
+
 // Snapshot writes the state of the cluster, with all that was acknowledged
 // before the call. [ReadBackup] reads it.
 func (n *Node) Snapshot(ctx context.Context, w io.Writer) error {
@@ -45,7 +64,7 @@ func (n *Node) Snapshot(ctx context.Context, w io.Writer) error {
 }
 
 // ReadBackup verifies the output of [Node.Snapshot]. The GrantDelay of the
-// result is the highest MaxTTL that the cluster has had.
+// result is the highest MaxTTL that the cluster had up to the snapshot.
 func ReadBackup(r io.Reader) (Backup, error) {
 	buffered := bufio.NewReader(r)
 	data, err := buffered.Peek(len(state.SnapshotMagic))
@@ -72,6 +91,7 @@ func (n *Node) Restore(ctx context.Context, b Backup) error {
 	if err := n.apply(ctx, b.op(state.Restore)).Err; err != nil {
 		return err
 	}
+	n.logRestore(b.GrantDelay)
 	_ = n.Ready(ctx) // only so that the next Status of this node shows the pause
 	return nil
 }

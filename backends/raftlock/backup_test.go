@@ -87,3 +87,21 @@ func TestTokenFloor(t *testing.T) {
 		}
 	})
 }
+
+func TestBackupIsNeverIgnored(t *testing.T) {
+	restore := func(floor int64) func(*Config) {
+		return func(cfg *Config) { cfg.Restore = &Backup{TokenFloor: floor} }
+	}
+	withCluster(t, func(t *testing.T, c *testCluster) {
+		c.kill(0)
+		_, err := c.tryStart(0, restore(6))
+		wantError(t, err, driver.ErrInvalid, "created without this backup")
+		waitReady(t, c.start(0, restore(5)))
+		joining, err := c.tryStart(3, restore(6))
+		if err == nil {
+			<-joining.Done()
+			err = joining.Err()
+		}
+		wantError(t, err, driver.ErrInvalid, "created without this backup")
+	}, restore(5))
+}

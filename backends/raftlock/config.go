@@ -68,8 +68,8 @@ type Config struct {
 	// 1m and equal on all nodes, and defaults to 500ms.
 	HeartbeatTimeout time.Duration
 
-	// Restore is applied before the first grant if the node takes part in
-	// creating a cluster. Otherwise it is ignored.
+	// Restore is applied before the first grant when the cluster is created. It
+	// may stay set. The node stops if its cluster was created without it.
 	Restore *Backup
 
 	// Logger receives the node's log. Nil discards it.

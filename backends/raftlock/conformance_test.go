@@ -2,6 +2,7 @@ package raftlock
 
 import (
 	"fmt"
+	"regexp"
 	"testing"
 	"time"
 
@@ -12,14 +13,24 @@ import (
 	"github.com/go-dlm/dlm/patterntest"
 )
 
-// followerHarness opens backends on a follower of three nodes.
-func followerHarness(tb testing.TB, heartbeatTimeout time.Duration) *drivertest.Harness {
+// storms matches the cases that make thousands of calls.
+var storms = regexp.MustCompile(`Storm|EveryCircle|CancelRaces|KeysAreIndependent|ListGivesPages|NothingIsSeen|HasNoGap|UnderLoad`)
+
+// followerHarness opens backends on a follower of three nodes. Without the long
+// tag, storms get a single node, as replication is most of their cost.
+func followerHarness(tb testing.TB, heartbeatTimeout, window time.Duration) *drivertest.Harness {
 	c := newCluster(tb, 3, func(cfg *Config) { cfg.MaxTTL, cfg.HeartbeatTimeout = dlm.MaxTTL, heartbeatTimeout })
 	c.policy, c.direct = defaultCompaction, true
-	leader, follower, _ := c.startAll().roles()
+	var leader, follower int
+	if longtest.Enabled || !storms.MatchString(tb.Name()) {
+		leader, follower, _ = c.startAll().roles()
+	} else {
+		c.size = 1
+		c.startAll()
+	}
 	return &drivertest.Harness{
 		Open: func(tb testing.TB) driver.Backend {
-			b, err := New(c.node(follower), &Options{LivenessWindow: time.Second})
+			b, err := New(c.node(follower), &Options{LivenessWindow: window})
 			must(tb, err)
 			return b
 		},
@@ -28,7 +39,9 @@ func followerHarness(tb testing.TB, heartbeatTimeout time.Duration) *drivertest.
 }
 
 // fakeTimeHarness has few heartbeats, which are the whole cost of waiting in fake time.
-func fakeTimeHarness(t *testing.T) *drivertest.Harness { return followerHarness(t, 5*time.Second) }
+func fakeTimeHarness(t *testing.T) *drivertest.Harness {
+	return followerHarness(t, 5*time.Second, time.Second)
+}
 
 func TestConformance(t *testing.T) {
 	drivertest.RunSynctest(t, fakeTimeHarness)
@@ -44,6 +57,7 @@ func TestOperations(t *testing.T) {
 	}
 }
 
+// The patterns run in real time, so they get the default timeouts.
 func TestPatterns(t *testing.T) {
-	patterntest.Run(t, patterntest.Over(func(tb testing.TB) *drivertest.Harness { return followerHarness(tb, 0) }))
+	patterntest.Run(t, patterntest.Over(func(tb testing.TB) *drivertest.Harness { return followerHarness(tb, 0, 0) }))
 }

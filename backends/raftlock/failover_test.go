@@ -122,6 +122,9 @@ func TestLeaderWithStalledDiskIsReplaced(t *testing.T) {
 		resume := c.disks[leader].stall()
 		defer resume()
 		lease := grant(t, c.backend(follower), "k", "a")
+		if s := c.node(leader).Stats(); s.Leader || s.HasLeader {
+			t.Errorf("the stalled node reports %+v", s)
+		}
 		resume()
 		waitReady(t, c.node(leader))
 		must(t, extend(c.backend(leader), lease))

@@ -14,6 +14,9 @@ import (
 
 // leader returns the leader as far as this node knows.
 func (n *Node) leader() (endpoint, bool) {
+	if n.stalled.Load() || n.ctx.Err() != nil { // the library has not noticed
+		return endpoint{}, false
+	}
 	addr, _ := n.raft.LeaderWithID()
 	return parseEndpoint(addr), addr != ""
 }

@@ -25,6 +25,10 @@ func (n *Node) adoptCluster(c storage.Cluster) error {
 	if n.cluster.ID != "" {
 		return nil
 	}
+	if err := n.cfg.Restore.checkApplied(c); err != nil {
+		n.halt(err)
+		return err
+	}
 	if err := n.store.SaveIdentity(storage.Identity{Node: n.self.ID, Cluster: c}); err != nil {
 		n.haltOnStorage(err)
 		return err
@@ -147,6 +151,9 @@ func (n *Node) createCluster(founders []nodeInfo) error {
 	if err := n.raft.BootstrapCluster(conf).Error(); err != nil {
 		n.haltOnStorage(fmt.Errorf("cannot create the cluster; start again on an empty directory: %w", err))
 		return err
+	}
+	if cluster.TokenFloor != 0 || cluster.GrantDelay != 0 {
+		n.logRestore(cluster.GrantDelay)
 	}
 	n.cfg.Logger.Info("cluster created", "cluster", n.currentCluster().ID, "members", len(founders))
 	return nil

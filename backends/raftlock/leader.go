@@ -110,6 +110,7 @@ func (p *proposer) withWatchdog(commit func() error) error {
 	if !watchdog.Stop() {
 		<-fired
 		n.stalled.Store(false)
+		n.leaderChange.store(struct{}{}) // Node.leader has hidden any change since
 		return errStalled
 	}
 	return err

@@ -92,6 +92,9 @@ func startOn(cfg Config, store *storage.Store, policy compaction) (*Node, error)
 	if size := len(n.members()); size > 1 && cfg.standalone() {
 		n.halt(&ConfigError{Field: "Peers", Problem: fmt.Sprintf("is required: the data directory belongs to a cluster of %d", size)})
 	}
+	if err := cfg.Restore.checkApplied(store.Identity.Cluster); err != nil {
+		n.halt(err)
+	}
 	go n.run()
 	if err := n.Err(); err != nil {
 		<-n.done

@@ -122,3 +122,18 @@ func TestPeerPortRefusesHTTP(t *testing.T) {
 	}
 	must(t, handshake(n, nil))
 }
+
+func TestSilentConnectionsDoNotDelayPeers(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		c.direct = true
+		n, start := c.start(0), time.Now()
+		for range 600 {
+			_, err := c.dial(t.Context(), addrOf(1), n.Addr())
+			must(t, err)
+		}
+		if must(t, handshake(n, nil)); time.Since(start) > 0 {
+			t.Errorf("the peer waited %v for other handshakes to time out", time.Since(start))
+		}
+	})
+}

@@ -17,11 +17,12 @@ var ErrBroken = errors.New("lost the connection to the leader")
 
 // Client is a node's end of a link. It is safe for concurrent use.
 type Client struct {
-	conn   net.Conn
-	broken chan struct{}
-	slots  chan struct{}
-	outbox chan *pendingCall
-	lastID atomic.Uint64
+	conn      net.Conn
+	broken    chan struct{}
+	slots     chan struct{}
+	readSlots chan struct{} // separate, so that reads cannot use up all slots
+	outbox    chan *pendingCall
+	lastID    atomic.Uint64
 
 	mu            sync.Mutex
 	pending       map[uint64]*pendingCall
@@ -45,7 +46,8 @@ func Run(conn net.Conn, timeout time.Duration, up func(*Client)) error {
 	}
 	c := &Client{
 		conn: conn, broken: make(chan struct{}),
-		slots: make(chan struct{}, maxInFlight), outbox: make(chan *pendingCall, maxInFlight),
+		slots: make(chan struct{}, maxInFlight), readSlots: make(chan struct{}, maxInFlight),
+		outbox:  make(chan *pendingCall, maxInFlight),
 		pending: make(map[uint64]*pendingCall), subscriptions: make(map[string]*subscription),
 	}
 	var writer sync.WaitGroup
@@ -122,9 +124,14 @@ func (c *Client) Broken() bool {
 // Do makes a call. The error is [ErrBroken] or that of ctx; sent then says
 // whether the leader may have received the call.
 func (c *Client) Do(ctx context.Context, req Request) (resp *Response, sent bool, err error) {
-	if err := send(ctx, c.broken, c.slots, struct{}{}); err != nil {
+	slots := c.slots
+	if req.Query != nil {
+		slots = c.readSlots
+	}
+	if err := send(ctx, c.broken, slots, struct{}{}); err != nil {
 		return nil, false, err
 	}
+	defer func() { <-slots }()
 	req.id = c.lastID.Add(1)
 	call := &pendingCall{frame: wire.Frame(requestFormat.Encode(req.layout)), response: make(chan *Response, 1)}
 	c.mu.Lock()
@@ -152,7 +159,6 @@ func (c *Client) finish(id uint64) {
 	c.mu.Lock()
 	delete(c.pending, id)
 	c.mu.Unlock()
-	<-c.slots
 }
 
 func send[T any](ctx context.Context, broken <-chan struct{}, ch chan<- T, v T) error {

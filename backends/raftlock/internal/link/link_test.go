@@ -46,6 +46,28 @@ func TestNewLinkCancelsCallsOfTheOld(t *testing.T) {
 	})
 }
 
+func TestReadsDoNotDelayWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const perRead = 100 * time.Millisecond
+		t.Cleanup(func() { time.Sleep(time.Minute) })
+		s := NewServer(t.Context(), time.Second, func(state.Query) []driver.KeyInfo {
+			time.Sleep(perRead)
+			return nil
+		})
+		c := connect(s)
+		for range 100 {
+			go c.Do(t.Context(), Request{Query: new(state.Query)})
+		}
+		synctest.Wait()
+		s.Respond(s.Next(nil), state.Outcome{})
+		go func() { s.Respond(s.Next(nil), state.Outcome{Results: make([]state.Result, 1)}) }()
+		start := time.Now()
+		if _, _, err := c.Do(t.Context(), withdrawal("o")); err != nil || time.Since(start) > perRead {
+			t.Errorf("the write waited for %d reads: %v", time.Since(start)/perRead, err)
+		}
+	})
+}
+
 func TestSlowSubscriptionEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := NewServer(t.Context(), time.Second, nil)

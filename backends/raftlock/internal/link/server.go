@@ -23,7 +23,10 @@ const (
 	eventsPerMessage = 1024
 )
 
-var errTooLarge = fmt.Errorf("raftlock: the response exceeds %d MiB; request fewer keys", maxResponseSize>>20)
+var (
+	errTooLarge     = fmt.Errorf("raftlock: the response exceeds %d MiB; request fewer keys", maxResponseSize>>20)
+	errTooManyReads = fmt.Errorf("%w: %d reads are waiting", state.ErrCapacity, maxInFlight)
+)
 
 // Server is the leader's end of all links, for one period of leadership.
 type Server struct {
@@ -41,6 +44,7 @@ type stream struct {
 	ctx    context.Context
 	end    context.CancelFunc
 	outbox chan *reply
+	reads  chan *reply // sent only while outbox is empty, so they do not delay renewals
 }
 
 type call struct {
@@ -67,7 +71,7 @@ func NewServer(ctx context.Context, timeout time.Duration, query func(state.Quer
 
 // Serve operates the link of a node until it ends, and closes conn.
 func (s *Server) Serve(conn net.Conn, node string) {
-	st := &stream{outbox: make(chan *reply, 2*maxInFlight)}
+	st := &stream{outbox: make(chan *reply, 2*maxInFlight), reads: make(chan *reply, maxInFlight)}
 	st.ctx, st.end = context.WithCancel(s.ctx)
 	st.enqueue(&reply{}) // accepts the link
 	s.mu.Lock()
@@ -103,17 +107,29 @@ func (s *Server) writeReplies(conn net.Conn, st *stream) {
 	keepAlive := time.NewTicker(s.timeout / 4)
 	defer keepAlive.Stop()
 	for {
-		select {
-		case <-st.ctx.Done():
+		r := st.next(keepAlive.C)
+		if r == nil {
 			return
-		case <-keepAlive.C:
-			st.enqueue(&reply{})
-		case r := <-st.outbox:
-			if _, err := w.Write(s.encode(r)); err != nil || len(st.outbox) == 0 && w.Flush() != nil {
-				return
-			}
+		}
+		if _, err := w.Write(s.encode(r)); err != nil || len(st.outbox) == 0 && w.Flush() != nil {
+			return
 		}
 	}
+}
+
+// next waits for something to send. It returns nil once the link has ended.
+func (st *stream) next(keepAlive <-chan time.Time) (r *reply) {
+	if len(st.outbox) > 0 {
+		return <-st.outbox
+	}
+	select {
+	case <-st.ctx.Done():
+	case <-keepAlive:
+		r = &reply{}
+	case r = <-st.outbox:
+	case r = <-st.reads:
+	}
+	return r
 }
 
 func (s *Server) encode(r *reply) []byte {
@@ -129,6 +145,14 @@ func (s *Server) encode(r *reply) []byte {
 
 // enqueue never blocks: it ends the link of a node that does not keep up.
 func (st *stream) enqueue(r *reply) {
+	if r.query != nil {
+		select {
+		case st.reads <- r:
+			return
+		default:
+			r = &reply{Response: Response{id: r.id, Err: errTooManyReads}}
+		}
+	}
 	select {
 	case st.outbox <- r:
 	default:

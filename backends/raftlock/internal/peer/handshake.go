@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
+	"sync"
 	"time"
 
 	"github.com/go-dlm/dlm/backends/raftlock/internal/storage"
@@ -18,6 +20,7 @@ const (
 	preface         = "\xd1DLMPEER"
 	protocolVersion = 1
 	maxMessageSize  = 64 << 10
+	maxHandshakes   = 256
 )
 
 // Service names what a connection is for.
@@ -44,6 +47,28 @@ type Hello struct {
 
 type welcome struct {
 	Refusal string `json:"refusal,omitempty"`
+}
+
+// handshakes bounds the connections that are not yet authenticated. It drops the
+// oldest, so that silent connections cannot keep peers out.
+type handshakes struct {
+	mu    sync.Mutex
+	conns []net.Conn
+}
+
+func (h *handshakes) add(c net.Conn) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.conns = append(h.conns, c); len(h.conns) > maxHandshakes {
+		h.conns[0].Close()
+		h.conns = slices.Delete(h.conns, 0, 1)
+	}
+}
+
+func (h *handshakes) remove(c net.Conn) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.conns = slices.DeleteFunc(h.conns, func(other net.Conn) bool { return other == c })
 }
 
 func sendHello(c net.Conn, hello Hello) error {

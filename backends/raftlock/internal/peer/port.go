@@ -12,9 +12,6 @@ import (
 	"time"
 )
 
-// maxHandshakes bounds the connections that are not yet authenticated.
-const maxHandshakes = 256
-
 // Handler serves a connection, and must close it.
 type Handler func(net.Conn)
 
@@ -81,7 +78,7 @@ func (p *Port) Start() {
 }
 
 func (p *Port) acceptConnections() {
-	handshakes := make(chan struct{}, maxHandshakes)
+	var pending handshakes
 	for !p.closed() {
 		raw, err := p.cfg.Listener.Accept()
 		if errors.Is(err, net.ErrClosed) {
@@ -92,13 +89,13 @@ func (p *Port) acceptConnections() {
 			time.Sleep(p.cfg.Timeout / 20)
 			continue
 		}
-		handshakes <- struct{}{}
+		pending.add(raw)
 		_, _ = p.track(raw, func(c *conn) { // fails only after Close
 			if p.cfg.TLS != nil {
 				c.Conn = tls.Server(raw, p.cfg.TLS)
 			}
 			handle := p.admit(c)
-			<-handshakes
+			pending.remove(raw)
 			handle(c)
 		})
 	}

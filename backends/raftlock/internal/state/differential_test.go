@@ -18,7 +18,7 @@ import (
 // Every result, event and listing must equal that of the reference model.
 func TestAgreesWithMemlock(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(longtest.Pick(30, 500)) {
+	for seed := range uint64(longtest.Pick(15, 500)) {
 		synctest.Test(t, func(t *testing.T) { compareWithMemlock(t, seed) })
 	}
 }

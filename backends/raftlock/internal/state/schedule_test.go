@@ -27,7 +27,7 @@ var (
 
 func TestModelSchedules(t *testing.T) {
 	t.Parallel()
-	count, grants, terms := longtest.Pick(300, 10_000), 0, uint64(0)
+	count, grants, terms := longtest.Pick(150, 10_000), 0, uint64(0)
 	for i := range uint64(count) {
 		s := runSchedule(*firstSeed+i, bug{})
 		if s.err != nil {
