@@ -39,7 +39,7 @@ func (m *Manager) acquire(ctx context.Context, key string, ttl time.Duration, op
 		err = m.enter(ctx)
 	}
 	if err != nil {
-		m.observe(Event{Kind: EventAcquireFailed, Key: key, Mode: req.Mode, Err: err, Duration: m.clock.now() - began})
+		m.observeAcquire(ctx, nil, Event{Kind: EventAcquireFailed, Key: key, Mode: req.Mode, Err: err, Duration: m.clock.now() - began})
 		return nil, err
 	}
 	defer m.calls.Done()
@@ -56,7 +56,7 @@ func (m *Manager) acquire(ctx context.Context, key string, ttl time.Duration, op
 	} else {
 		e.Value, e.Token, e.Mode = l.Value, l.Token, l.Mode
 	}
-	m.observe(e)
+	m.observeAcquire(ctx, l, e)
 	return l, err
 }
 

@@ -73,7 +73,7 @@ func (m *Manager) downgrade(ctx context.Context, old *Lock) (*Lock, error) {
 		return nil, err
 	}
 	m.observe(ended)
-	m.observe(Event{
+	m.observeAcquire(ctx, l, Event{
 		Kind: EventAcquired, Key: l.Key, Value: l.Value, Token: l.Token, Mode: l.Mode, Duration: m.clock.now() - began,
 	})
 	return l, nil

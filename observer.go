@@ -1,6 +1,7 @@
 package dlm
 
 import (
+	"context"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
@@ -103,5 +104,41 @@ func (all observers) Observe(e Event) {
 // observe shields the manager, and the other observers, from a panic.
 func observe(o Observer, e Event) {
 	defer func() { _ = recover() }()
+	o.Observe(e)
+}
+
+// AcquireObserver is an [Observer] that needs the caller's context, such as a tracer.
+type AcquireObserver interface {
+	Observer
+	// ObserveAcquire is called instead of Observe for EventAcquired and
+	// EventAcquireFailed. The lock is nil after a failure. It may already be lost,
+	// and its EventLost may then have come first.
+	ObserveAcquire(ctx context.Context, lock *Lock, e Event)
+}
+
+func (all observers) ObserveAcquire(ctx context.Context, lock *Lock, e Event) {
+	for _, o := range all {
+		observeAcquire(ctx, o, lock, e)
+	}
+}
+
+// observeAcquire reports the result of an acquisition in the caller's goroutine.
+func (m *Manager) observeAcquire(ctx context.Context, lock *Lock, e Event) {
+	if m.cfg.Observer == nil {
+		return
+	}
+	if ctx == nil { // the event reports this mistake
+		ctx = context.Background()
+	}
+	e.Backend = m.props.Name
+	observeAcquire(ctx, m.cfg.Observer, lock, e)
+}
+
+func observeAcquire(ctx context.Context, o Observer, lock *Lock, e Event) {
+	defer func() { _ = recover() }()
+	if a, ok := o.(AcquireObserver); ok {
+		a.ObserveAcquire(ctx, lock, e)
+		return
+	}
 	o.Observe(e)
 }

@@ -68,11 +68,11 @@ func (m *Manager) takeTogether(ctx context.Context, keys []string, ttl time.Dura
 	}
 	t.settle() // the observer may ask for a key of the same owner
 	if err != nil {
-		m.observe(Event{Kind: EventAcquireFailed, Key: failed, Err: err, Duration: m.clock.now() - t.began})
+		m.observeAcquire(ctx, nil, Event{Kind: EventAcquireFailed, Key: failed, Err: err, Duration: m.clock.now() - t.began})
 		return nil, true, m.wrap(op, failed, err)
 	}
 	for _, l := range locks {
-		m.observe(Event{
+		m.observeAcquire(ctx, l, Event{
 			Kind: EventAcquired, Key: l.Key, Value: l.Value, Token: l.Token, Mode: l.Mode, Duration: m.clock.now() - t.began,
 		})
 	}
