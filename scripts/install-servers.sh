@@ -20,6 +20,9 @@ pgbouncer       pgbouncer
 mariadbd        mariadb-server
 java            openjdk-17-jre-headless
 /usr/share/java/zookeeper.jar  libzookeeper-java
+chromium        chromium
+chromedriver    chromium-driver
+promtool        prometheus
 '
 elsewhere='/usr/lib/postgresql/*/bin /usr/pgsql-*/bin /usr/sbin'
 

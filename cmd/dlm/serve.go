@@ -39,13 +39,12 @@ The exit code is 78 for invalid settings and 69 if the server fails.`,
 				return usageError("dlm serve takes --store, not --backend")
 			}
 			if err := cfg.Load(a.LookupEnv); err != nil {
-				for problem := range strings.SplitSeq(err.Error(), "\n") {
-					a.say("%s", problem)
-				}
-				return &exitError{code: exitUnfit}
+				return a.invalidSettings(err)
 			}
 			if !check {
-				return a.serve(cmd.Context(), cfg)
+				return runServer(cmd.Context(), func(ctx context.Context, reload <-chan os.Signal) error {
+					return daemon.Run(ctx, cfg, a.Err, reload)
+				})
 			}
 			for _, line := range cfg.Summary() {
 				fmt.Fprintln(a.Out, printable(line))
@@ -60,14 +59,23 @@ The exit code is 78 for invalid settings and 69 if the server fails.`,
 	return cmd
 }
 
-func (a *app) serve(ctx context.Context, cfg *daemon.Config) error {
+// invalidSettings prints each line of err as a message.
+func (a *app) invalidSettings(err error) error {
+	for problem := range strings.SplitSeq(err.Error(), "\n") {
+		a.say("%s", problem)
+	}
+	return &exitError{code: exitUnfit}
+}
+
+// runServer connects a server to the signals, and maps its error to an exit code.
+func runServer(ctx context.Context, run func(ctx context.Context, reload <-chan os.Signal) error) error {
 	ctx, stop := signal.NotifyContext(ctx, syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
 	context.AfterFunc(ctx, stop) // a second signal ends the process at once
 	reload := make(chan os.Signal, 1)
 	signal.Notify(reload, syscall.SIGHUP)
 	defer signal.Stop(reload)
-	switch err := daemon.Run(ctx, cfg, a.Err, reload); {
+	switch err := run(ctx, reload); {
 	case errors.As(err, new(daemon.SettingError)):
 		return exitWith(exitUnfit, "%w", err)
 	case err != nil:

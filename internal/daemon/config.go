@@ -32,6 +32,7 @@ type Config struct {
 	tlsCert, tlsKey, clientCA  string
 	clientsFile                string
 	allowedHosts               []string
+	noUI, uiAllowForce         bool
 	insecureListen             bool
 	peerCert, peerKey, peerCA  string
 	peerName, restoreFile      string
@@ -60,6 +61,8 @@ func NewConfig() *Config {
 	c.defineRaftFlags(c.raftFlags)
 	f.AddFlagSet(c.raftFlags)
 	c.defineSecurityFlags(f)
+	f.BoolVar(&c.noUI, "no-ui", false, "do not serve the web dashboard")
+	f.BoolVar(&c.uiAllowForce, "ui-allow-force", false, "allow forced releases from the dashboard")
 	c.defineLimitFlags(f)
 	f.StringVar(&c.logLevel, "log-level", "info", "debug, info, warn or error")
 	f.StringVar(&c.logFormat, "log-format", "text", "text or json")

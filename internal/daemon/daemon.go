@@ -49,12 +49,19 @@ func Run(ctx context.Context, cfg *Config, logs io.Writer, reload <-chan os.Sign
 	if err != nil {
 		return err
 	}
+	return d.serve(ctx, srv, listener, reload)
+}
+
+func (d *daemon) serve(ctx context.Context, srv *server.Server, listener net.Listener, reload <-chan os.Signal) error {
 	defer d.drain(srv)
+	if !d.noUI {
+		d.mountDashboard(srv, listener.Addr())
+	}
 
 	stopped := make(chan error, 1)
 	go func() { stopped <- srv.Serve(listener) }()
 	d.api.Logger.Info("serving", "addr", listener.Addr().String(), "store", d.describeStore(),
-		"tls", cfg.tls != nil, "authentication", cfg.auth.Enabled())
+		"tls", d.tls != nil, "authentication", d.auth.Enabled())
 	return d.wait(ctx, stopped, reload)
 }
 

@@ -99,6 +99,17 @@ func New(cfg Config) (*Server, error) {
 	if err := checkStore(cfg.Backend.Properties()); err != nil {
 		return nil, err
 	}
+	s := NewWithoutAPI(cfg)
+	s.routes()
+	if notifier, ok := driver.As[driver.Notifier](cfg.Backend); ok {
+		s.tasks.Go(func() { s.hub.run(s.serving, notifier, cfg.Logger) })
+	}
+	return s, nil
+}
+
+// NewWithoutAPI returns a server with no routes, for [Server.MountDashboard]. It
+// acquires no locks, so it accepts any store. The caller must call Shutdown.
+func NewWithoutAPI(cfg Config) *Server {
 	s := &Server{cfg: cfg, mux: http.NewServeMux()}
 	s.serving, s.drain = context.WithCancel(context.Background())
 	claims := newLedger(cfg.Limits)
@@ -106,11 +117,7 @@ func New(cfg Config) (*Server, error) {
 	s.metrics = newMetrics(cfg.Registry, claims, &s.connections)
 	s.store = &store{backend: cfg.Backend, cluster: cfg.Cluster, props: cfg.Backend.Properties(), ledger: claims, hub: s.hub, metrics: s.metrics}
 	s.http = s.newHTTPServer()
-	s.routes()
-	if notifier, ok := driver.As[driver.Notifier](cfg.Backend); ok {
-		s.tasks.Go(func() { s.hub.run(s.serving, notifier, cfg.Logger) })
-	}
-	return s, nil
+	return s
 }
 
 // Reasons why a store cannot be served.

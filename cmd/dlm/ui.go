@@ -1,0 +1,54 @@
+//go:build !no_serve
+
+package main
+
+import (
+	"context"
+	"os"
+
+	"github.com/spf13/cobra"
+
+	"github.com/go-dlm/dlm/internal/daemon"
+)
+
+func init() { registerCommand((*app).uiCommand) }
+
+func (a *app) uiCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "ui",
+		Short: "Serve a web dashboard of locks, holders and waiters",
+		Long: `Serve a web dashboard for the store that --backend names.
+
+It is read-only unless --allow-force is set. Without --clients-file, every local
+user can open it. Beyond loopback it needs authentication and TLS, which work
+as in dlm serve.
+
+The exit code is 78 for invalid settings and 69 if the dashboard cannot start.`,
+		Example: "  dlm ui --backend redis://localhost",
+		Args:    cobra.NoArgs,
+	}
+	cmd.Flags().SortFlags = false
+	ui := daemon.NewUI(cmd.Flags())
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return a.runUI(cmd.Context(), ui) }
+	return cmd
+}
+
+func (a *app) runUI(ctx context.Context, ui daemon.UI) error {
+	if err := ui.Load(); err != nil {
+		return a.invalidSettings(err)
+	}
+	store, err := a.store()
+	if err != nil {
+		return err
+	}
+	openCtx, cancel := context.WithTimeout(ctx, a.connectTimeout)
+	defer cancel()
+	backend, err := store.Open(openCtx)
+	if err != nil {
+		return unavailable(ctx, store, err)
+	}
+	defer backend.Close()
+	return runServer(ctx, func(ctx context.Context, reload <-chan os.Signal) error {
+		return ui.Run(ctx, store, backend, a.Err, reload)
+	})
+}

@@ -1,0 +1,119 @@
+package dashboard
+
+import (
+	"cmp"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/internal/apiconv"
+	"github.com/go-dlm/dlm/internal/daemon/access"
+)
+
+const pageSize = 50
+
+type listView struct {
+	Keys        int       `json:"keys"`
+	Waiters     int       `json:"waiters"`
+	LongestHold int64     `json:"longestHold"`
+	LongestWait int64     `json:"longestWait"`
+	Truncated   bool      `json:"truncated"`
+	Page        int       `json:"page"`
+	Pages       int       `json:"pages"`
+	Rows        []rowView `json:"rows"`
+}
+
+type rowView struct {
+	Key         string      `json:"key"`
+	Limit       int         `json:"limit"`
+	Holders     int         `json:"holders"`
+	Oldest      *holderView `json:"oldest"`
+	Waiters     int         `json:"waiters"`
+	LongestWait int64       `json:"longestWait"`
+}
+
+var orders = map[string]func(a, b *keyState) int{"waiters": byWaiters, "held": byHeld, "key": byKey}
+
+func byKey(a, b *keyState) int     { return strings.Compare(a.Key, b.Key) }
+func byHeld(a, b *keyState) int    { return cmp.Or(a.heldSince.Compare(b.heldSince), byKey(a, b)) }
+func byWaiters(a, b *keyState) int { return cmp.Or(len(b.Waiters)-len(a.Waiters), byHeld(a, b)) }
+
+type listQuery struct {
+	prefix string
+	order  func(a, b *keyState) int
+	page   int
+}
+
+func parseListQuery(r *http.Request) (q listQuery, err error) {
+	params := r.URL.Query()
+	if q.order = orders[cmp.Or(params.Get("sort"), "waiters")]; q.order == nil {
+		return q, apiconv.Invalidf("sort must be waiters, held or key")
+	}
+	if q.page, err = strconv.Atoi(cmp.Or(params.Get("page"), "1")); err != nil || q.page < 1 {
+		return q, apiconv.Invalidf("page must be a positive number")
+	}
+	q.prefix = params.Get("prefix")
+	return q, apiconv.CheckText("prefix", q.prefix, dlm.MaxKeyLen)
+}
+
+func (d *Dashboard) listLocks(r *http.Request, client *access.Client) (*response[listView], error) {
+	query, err := parseListQuery(r)
+	if err != nil {
+		return nil, err
+	}
+	var (
+		readings  []reading[sample]
+		keys      []*keyState
+		truncated bool
+	)
+	all := d.locks.start(&d.tasks).await(r.Context())
+	for _, prefix := range client.Scope(query.prefix) {
+		part := d.narrow(r.Context(), all, prefix)
+		readings, truncated = append(readings, part), truncated || !part.value.covers(prefix)
+		matches := part.value.under(prefix)
+		for i := range matches {
+			keys = append(keys, &matches[i])
+		}
+	}
+	view := newListView(keys, query)
+	view.Truncated = truncated
+	return &response[listView]{statusOf(d, client, readings...), view}, nil
+}
+
+func newListView(keys []*keyState, query listQuery) listView {
+	v := listView{Keys: len(keys), Pages: max((len(keys)+pageSize-1)/pageSize, 1)}
+	for _, k := range keys {
+		v.Waiters += len(k.Waiters)
+		v.LongestWait = max(v.LongestWait, k.longestWait())
+		if len(k.Holders) > 0 {
+			v.LongestHold = max(v.LongestHold, k.Holders[0].Held.Milliseconds())
+		}
+	}
+	slices.SortFunc(keys, query.order)
+	v.Page = min(query.page, v.Pages) // the list may have shrunk
+	v.Rows = firstViews(keys[(v.Page-1)*pageSize:], pageSize, newRowView)
+	return v
+}
+
+func newRowView(k *keyState) rowView {
+	row := rowView{Key: k.Key, Limit: k.Limit, Holders: len(k.Holders), Waiters: len(k.Waiters), LongestWait: k.longestWait()}
+	if len(k.Holders) > 0 {
+		oldest := newHolderView(k.Holders[0])
+		row.Oldest = &oldest
+	}
+	return row
+}
+
+func (k *keyState) longestWait() int64 {
+	if len(k.Waiters) == 0 {
+		return 0
+	}
+	return k.Waiters[0].Waiting.Milliseconds()
+}
+
+// firstViews converts at most limit items. The result is never nil, so JSON has an array.
+func firstViews[T, V any](items []T, limit int, view func(T) V) []V {
+	return append([]V{}, apiconv.Map(items[:min(len(items), limit)], view)...)
+}

@@ -1,0 +1,50 @@
+# Prometheus alert rules. Each alert has a section in docs/troubleshooting.md.
+groups:
+  - name: dlm
+    rules:
+      - alert: DLMLocksLost
+        expr: sum by (job, backend, reason) (increase(dlm_locks_lost_total{reason!="closed"}[5m])) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job }} lost a lock on {{ $labels.backend }} ({{ $labels.reason }})"
+
+      # Prometheus 3 stores the bound "1" as "1.0".
+      - alert: DLMRenewalMarginLow
+        expr: |
+          sum by (job, backend) (rate(dlm_lock_renewal_margin_seconds_bucket{le=~"1([.]0)?"}[5m]))
+            / sum by (job, backend) (rate(dlm_lock_renewal_margin_seconds_count[5m])) > 0.01
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} renews locks on {{ $labels.backend }} with under a second left"
+
+      - alert: DLMLongWaits
+        expr: |
+          sum by (job, backend) (rate(dlm_lock_wait_seconds_bucket{le=~"60([.]0)?"}[15m]))
+            / sum by (job, backend) (rate(dlm_lock_wait_seconds_count[15m])) < 0.95
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} waits over a minute for locks on {{ $labels.backend }}"
+
+      # The histogram counts a wait only when it ends.
+      - alert: DLMWaitersStuck
+        expr: |
+          sum by (job, backend, class) (dlm_locks_waiting) > 0
+            unless sum by (job, backend, class) (rate(dlm_lock_wait_seconds_count[5m])) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} has waiters on {{ $labels.backend }}, and no wait has ended for 15 minutes"
+
+      - alert: DLMNoLeader
+        expr: dlm_raft_has_leader == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has no Raft leader"

@@ -1,0 +1,73 @@
+# In each test, only the series labelled "bad" may alert.
+rule_files: [../../../packaging/monitoring/alerts.yaml]
+evaluation_interval: 1m
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'dlm_locks_lost_total{job="bad",backend="redis",reason="expired"}', values: 0+0x4 1+0x20}
+      - {series: 'dlm_locks_lost_total{job="restart",backend="redis",reason="closed"}', values: 0+1x25}
+    alert_rule_test:
+      - {alertname: DLMLocksLost, eval_time: 4m}
+      - alertname: DLMLocksLost
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {job: bad, backend: redis, reason: expired, severity: critical}
+            exp_annotations: {summary: bad lost a lock on redis (expired)}
+      - {alertname: DLMLocksLost, eval_time: 15m}
+
+  - interval: 1m
+    input_series:
+      - {series: 'dlm_lock_renewal_margin_seconds_bucket{job="bad",backend="redis",le="1.0"}', values: 0+20x10}
+      - {series: 'dlm_lock_renewal_margin_seconds_count{job="bad",backend="redis"}', values: 0+1000x10}
+      - {series: 'dlm_lock_renewal_margin_seconds_bucket{job="good",backend="redis",le="1"}', values: 0+5x10}
+      - {series: 'dlm_lock_renewal_margin_seconds_bucket{job="good",backend="redis",le="10"}', values: 0+1000x10}
+      - {series: 'dlm_lock_renewal_margin_seconds_count{job="good",backend="redis"}', values: 0+1000x10}
+    alert_rule_test:
+      - {alertname: DLMRenewalMarginLow, eval_time: 2m}
+      - alertname: DLMRenewalMarginLow
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {job: bad, backend: redis, severity: warning}
+            exp_annotations: {summary: bad renews locks on redis with under a second left}
+
+  - interval: 1m
+    input_series:
+      - {series: 'dlm_lock_wait_seconds_bucket{job="bad",backend="redis",le="60"}', values: 0+90x20}
+      - {series: 'dlm_lock_wait_seconds_count{job="bad",backend="redis"}', values: 0+100x20}
+      - {series: 'dlm_lock_wait_seconds_bucket{job="good",backend="redis",le="60"}', values: 0+99x20}
+      - {series: 'dlm_lock_wait_seconds_count{job="good",backend="redis"}', values: 0+100x20}
+      - {series: 'dlm_lock_wait_seconds_bucket{job="idle",backend="redis",le="60"}', values: 0+0x20}
+      - {series: 'dlm_lock_wait_seconds_count{job="idle",backend="redis"}', values: 7+0x20}
+    alert_rule_test:
+      - {alertname: DLMLongWaits, eval_time: 4m}
+      - alertname: DLMLongWaits
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {job: bad, backend: redis, severity: warning}
+            exp_annotations: {summary: bad waits over a minute for locks on redis}
+
+  - interval: 1m
+    input_series:
+      - {series: 'dlm_locks_waiting{job="bad",backend="redis"}', values: 1+0x20}
+      - {series: 'dlm_locks_waiting{job="idle",backend="redis"}', values: 0+0x20}
+      - {series: 'dlm_locks_waiting{job="busy",backend="redis"}', values: 9+0x20}
+      - {series: 'dlm_lock_wait_seconds_count{job="busy",backend="redis"}', values: 0+1x20}
+    alert_rule_test:
+      - {alertname: DLMWaitersStuck, eval_time: 14m}
+      - alertname: DLMWaitersStuck
+        eval_time: 18m
+        exp_alerts:
+          - exp_labels: {job: bad, backend: redis, severity: warning}
+            exp_annotations: {summary: "bad has waiters on redis, and no wait has ended for 15 minutes"}
+
+  - interval: 1m
+    input_series:
+      - {series: 'dlm_raft_has_leader{instance="bad"}', values: 1 0 0 1}
+      - {series: 'dlm_raft_has_leader{instance="election"}', values: 1 1 0 1}
+    alert_rule_test:
+      - alertname: DLMNoLeader
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {instance: bad, severity: critical}
+            exp_annotations: {summary: bad has no Raft leader}
+      - {alertname: DLMNoLeader, eval_time: 3m}
