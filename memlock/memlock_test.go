@@ -19,7 +19,7 @@ func TestMain(m *testing.M) { drivertest.Main(m) }
 func harness(testing.TB) *drivertest.Harness {
 	store := memlock.NewStore()
 	return &drivertest.Harness{Open: func(t testing.TB) driver.Backend {
-		b, err := memlock.New(store, &memlock.Options{LivenessWindow: time.Second})
+		b, err := memlock.New(store, &memlock.Options{LivenessWindow: drivertest.LivenessWindow(t, time.Second)})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -20,7 +20,7 @@ func harness(tb testing.TB) *drivertest.Harness {
 	return &drivertest.Harness{
 		Unit: unit,
 		Open: func(t testing.TB) driver.Backend {
-			b, err := sqlitelock.New(path, &sqlitelock.Options{LivenessWindow: window})
+			b, err := sqlitelock.New(path, &sqlitelock.Options{LivenessWindow: drivertest.LivenessWindow(tb, window)})
 			if err != nil {
 				t.Fatal(err)
 			}

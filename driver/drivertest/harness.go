@@ -16,8 +16,8 @@ type Harness struct {
 	// Open returns a new backend on the store: another client, as of another
 	// process. The suite closes it. Open may call t.Fatal. Required.
 	//
-	// Set the liveness window of the backends to about one second, so that the
-	// cases about dead waiters do not take long.
+	// Set the liveness window of the backends to a second or two, so that the
+	// cases about dead waiters do not take long; see [LivenessWindow].
 	Open func(t testing.TB) driver.Backend
 
 	// Unit is the TTL of grants that the suite waits to see expire: as short

@@ -45,7 +45,7 @@ func takeCaseSlot(tb testing.TB) {
 
 // harness connects clients over TCP to a new server.
 func harness(tb testing.TB) *drivertest.Harness {
-	srv := daemontest.Start(tb, server.Config{Backend: daemontest.Memory(tb, 2*time.Second)})
+	srv := daemontest.Start(tb, server.Config{Backend: daemontest.Memory(tb, drivertest.LivenessWindow(tb, 2*time.Second))})
 	var frozen sync.RWMutex
 	opts := &remotelock.Options{Timeout: daemontest.Patience, Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 		conn, err := new(net.Dialer).DialContext(ctx, network, addr)

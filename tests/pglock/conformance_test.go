@@ -216,10 +216,12 @@ func (sh *shelf) quiet(tb testing.TB, st *store) bool {
 func (sh *shelf) harness(t *testing.T) *drivertest.Harness {
 	st := sh.take(t)
 	t.Cleanup(func() { sh.leave(t, st) })
+	opts := *st.opts
+	opts.LivenessWindow = drivertest.LivenessWindow(t, opts.LivenessWindow)
 	return &drivertest.Harness{
 		Unit: sh.unit,
 		Open: func(t testing.TB) driver.Backend {
-			b, err := st.open(t, st.opts)
+			b, err := st.open(t, &opts)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -536,7 +537,7 @@ func TestCheckTLS(t *testing.T) {
 	}{
 		{"plain client", client(secure.Addr(), nil), "the client does not"},
 		{"plain server", client(plain.Addr(), secure.TLSConfig()), "the server's port does not"},
-		{"unknown authority", client(secure.Addr(), &tls.Config{}), "unknown authority"},
+		{"unknown authority", client(secure.Addr(), &tls.Config{RootCAs: x509.NewCertPool()}), "unknown authority"},
 	} {
 		findings := checked(t, c.client, nil)
 		if len(findings) != 1 {

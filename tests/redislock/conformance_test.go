@@ -26,7 +26,7 @@ func record(prefix, key string) string { return prefix + "{" + key + "}" }
 func harness(tb testing.TB, connect func(dial dialer) redis.UniversalClient, opts redislock.Options) *drivertest.Harness {
 	opts.Prefix = newPrefix()
 	if opts.LivenessWindow == 0 {
-		opts.LivenessWindow = window
+		opts.LivenessWindow = drivertest.LivenessWindow(tb, window)
 	}
 	plain := connect(nil)
 	tb.Cleanup(func() { plain.Close() })

@@ -1,0 +1,24 @@
+package drivertest
+
+import (
+	"path"
+	"testing"
+	"time"
+)
+
+// LivenessWindow returns the window for the backends of a harness that is opened
+// for tb. Cases that wait for a ticket to lapse get short, as do tests outside
+// [Run]. All others get five times as much, so that a busy machine does not cost
+// their waiters a ticket.
+func LivenessWindow(tb testing.TB, short time.Duration) time.Duration {
+	dir, name := path.Split(tb.Name())
+	if group := path.Base(dir); group != "Backend" && group != "Manager" {
+		return short
+	}
+	switch name {
+	case "DeadWaitersCostOneWindow", "GrantOfADeadWaiterLapses", "GrantIsConfirmed", "LiveWaiterKeepsItsPlace",
+		"LapsedWaiterAgrees", "WhatIsOverMakesNoCircle", "EveryCircleIsResolved", "StormWithFaults":
+		return short
+	}
+	return 5 * short
+}
