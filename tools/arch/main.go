@@ -9,7 +9,8 @@
 //   - A library package links a store's client only if it is for that store.
 //   - No backend imports another; their tests may use memlock.
 //   - Only programs and packages under fence import fence, which is for the
-//     resources that locks protect. Of this module, it imports only dlm.
+//     resources that locks protect. Of this module, it imports only dlm and
+//     internal packages.
 //   - Only packages whose name ends in "test" link package testing.
 package main
 

@@ -15,7 +15,7 @@ var storeClients = []struct {
 	client string
 	users  []string
 }{
-	{"github.com/redis/go-redis", []string{"backends/redislock", "fence/redisfence"}},
+	{"github.com/redis/go-redis", []string{"backends/redislock", "fence/redisfence", "internal/redisclient"}},
 	{"go.etcd.io/etcd", []string{"backends/etcdlock"}},
 	{"github.com/jackc/pgx", []string{"backends/pglock"}},
 	{"github.com/go-zookeeper/zk", []string{"backends/zklock"}},
@@ -34,13 +34,21 @@ type pkg struct {
 // faults returns the package's violations of the rules.
 func (p *pkg) faults() []string {
 	faults := slices.Concat(p.coreFaults(), p.clientFaults(), p.backendFaults(), p.fenceFaults())
-	if slices.Contains(p.Deps, "testing") && !strings.HasSuffix(p.ImportPath, "test") {
+	if p.linksTesting() && !strings.HasSuffix(p.ImportPath, "test") {
 		faults = append(faults, "links package testing")
 	}
 	for i := range faults {
 		faults[i] = p.ImportPath + ": " + faults[i]
 	}
 	return faults
+}
+
+// linksTesting ignores the import of testing by hashicorp/raft, which we cannot avoid.
+func (p *pkg) linksTesting() bool {
+	if slices.Contains(p.Deps, "github.com/hashicorp/raft") {
+		return slices.ContainsFunc(p.Imports, func(imp string) bool { return in(imp, "testing") || strings.HasSuffix(imp, "test") })
+	}
+	return slices.Contains(p.Deps, "testing")
 }
 
 func (p *pkg) allImports() []string { return slices.Concat(p.Imports, p.TestImports, p.XTestImports) }
@@ -94,7 +102,7 @@ func (p *pkg) fenceFaults() (faults []string) {
 	switch {
 	case p.under("fence"):
 		for _, imp := range p.Imports {
-			if in(imp, core) && imp != core && !in(imp, fence) {
+			if in(imp, core) && imp != core && !in(imp, fence) && !in(imp, core+"/internal") {
 				faults = append(faults, "imports "+imp+", but fence may import only "+core)
 			}
 		}

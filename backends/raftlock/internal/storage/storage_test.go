@@ -209,11 +209,11 @@ func TestGoldenRecords(t *testing.T) {
 	want, err := os.ReadFile("testdata/records.v1")
 	must(t, errors.Join(err, termErr, endErr, raw.GetLog(2, &entry)))
 	id := Identity{Node: "node", Cluster: Cluster{ID: "cluster", TokenFloor: 5, GrantDelay: time.Second}}
-	got := ""
+	var got strings.Builder
 	for _, record := range [][]byte{identityFormat.Encode(id.layout), term, end, entry.Extensions} {
-		got += hex.EncodeToString(record) + "\n"
+		got.WriteString(hex.EncodeToString(record) + "\n")
 	}
-	if got != string(want) {
-		t.Errorf("identity, term, watermark and entry checksum are\n%swant\n%s", got, want)
+	if got.String() != string(want) {
+		t.Errorf("identity, term, watermark and entry checksum are\n%swant\n%s", got.String(), want)
 	}
 }
