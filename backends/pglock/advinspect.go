@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	// forcePatience bounds how long a holder may take to give up its grant.
-	forcePatience = 5 * time.Second
+	// forcePatience bounds how long a holder may take to give up its grant. It is
+	// below the default call timeout, so that the caller gets our error.
+	forcePatience = 4 * time.Second
 	// forcePause is how often it is asked again at least.
 	forcePause = 100 * time.Millisecond
 )

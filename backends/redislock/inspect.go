@@ -88,7 +88,7 @@ func (b *Backend) List(ctx context.Context, prefix, after string, limit int) ([]
 	}
 	var list []driver.KeyInfo
 	for len(keys) > 0 && len(list) < limit {
-		n := min(len(keys), limit-len(list))
+		n := min(len(keys), limit-len(list), defaultListLimit) // lock requests share the queue
 		infos, err := b.inspectAll(ctx, keys[:n])
 		if err != nil {
 			return nil, err

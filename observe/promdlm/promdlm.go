@@ -209,7 +209,9 @@ func (c *Collector) Observe(e dlm.Event) {
 			c.errors.WithLabelValues(backend, "acquire", kind(e.Err)).Inc()
 		}
 	case dlm.EventWaiting:
-		c.waiting.add(1, byKey(mode))
+		if l := byKey(mode); c.waiting.add(1, l) {
+			c.wait.WithLabelValues(l...) // start at zero, so that rate() sees the first wait
+		}
 	case dlm.EventWaitEnded:
 		l := byKey(mode)
 		c.waiting.add(-1, l)
