@@ -9,4 +9,7 @@
 #
 # Most backend tests wait for a TTL to expire, so more of them run in parallel
 # than there are cores.
-exec go test -race -gcflags=modernc.org/sqlite/lib=-race=false -parallel 16 "$@"
+#
+# `make check` runs vet. The detector's pause at exit would add 1s per process.
+export GORACE="atexit_sleep_ms=0 ${GORACE:-}"
+exec go test -vet=off -race -gcflags=modernc.org/sqlite/lib=-race=false -parallel 16 "$@"

@@ -22,6 +22,8 @@ java            openjdk-17-jre-headless
 /usr/share/java/zookeeper.jar  libzookeeper-java
 chromium        chromium
 chromedriver    chromium-driver
+curl            curl
+python3         python3
 promtool        prometheus
 '
 elsewhere='/usr/lib/postgresql/*/bin /usr/pgsql-*/bin /usr/sbin'

@@ -8,6 +8,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 var downgradeCases = []Case{
@@ -306,7 +307,11 @@ func downgradeStorm(e *env) {
 	if !e.downgrades() {
 		return
 	}
-	const workers, rounds = 12, 12
+	const workers = 12
+	rounds := 4
+	if e.h.exact || longtest.Enabled {
+		rounds = 12
+	}
 	clients := []*client{e.open(), e.open(), e.open()}
 	g := e.group()
 	for w := range workers {

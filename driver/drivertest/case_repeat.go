@@ -98,11 +98,15 @@ func extendAnswersEach(e *env) {
 		many[i] = a.grant(driver.Request{Key: e.name("many"), Owner: "a"})
 	}
 	granted := time.Now()
-	good1 := a.grant(driver.Request{Key: "good1", Owner: "a", TTL: e.unit})
-	good2 := a.grant(driver.Request{Key: "good2", Owner: "a", TTL: e.unit})
+	ttl := e.unit
+	if !e.props.SessionLeases {
+		ttl *= 4 // several calls precede their first renewal
+	}
+	good1 := a.grant(driver.Request{Key: "good1", Owner: "a", TTL: ttl})
+	good2 := a.grant(driver.Request{Key: "good2", Owner: "a", TTL: ttl})
 	released := a.grant(driver.Request{Key: "released", Owner: "a"})
 	a.mustRelease(released)
-	foreign := b.grant(driver.Request{Key: "foreign", Owner: "b", TTL: e.unit})
+	foreign := b.grant(driver.Request{Key: "foreign", Owner: "b", TTL: ttl})
 	lapsing := a.grant(driver.Request{Key: "lapsed", Owner: "a", TTL: e.unit})
 	if !e.props.SessionLeases {
 		// All but the one that is to lapse are kept up meanwhile.

@@ -16,7 +16,7 @@ import (
 func TestFlashSaleRedis(t *testing.T) {
 	t.Parallel()
 	program := filepath.Join(t.TempDir(), "flashsale")
-	build := exec.CommandContext(t.Context(), "go", "build", "-o", program, "github.com/go-dlm/dlm/examples/flashsale")
+	build := exec.CommandContext(t.Context(), "go", "build", "-ldflags=-s -w", "-o", program, "github.com/go-dlm/dlm/examples/flashsale")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}

@@ -15,7 +15,7 @@ import (
 func TestPayment(t *testing.T) {
 	t.Parallel()
 	program := filepath.Join(t.TempDir(), "payment")
-	build := exec.CommandContext(t.Context(), "go", "build", "-o", program, "github.com/go-dlm/dlm/examples/payment")
+	build := exec.CommandContext(t.Context(), "go", "build", "-ldflags=-s -w", "-o", program, "github.com/go-dlm/dlm/examples/payment")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}

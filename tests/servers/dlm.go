@@ -36,7 +36,7 @@ func BuildDLM(dir string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), buildPatience)
 	defer cancel()
 	path := filepath.Join(dir, "dlm")
-	if out, err := exec.CommandContext(ctx, "go", "build", "-o", path, "github.com/go-dlm/dlm/cmd/dlm").CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(ctx, "go", "build", "-ldflags=-s -w", "-o", path, "github.com/go-dlm/dlm/cmd/dlm").CombinedOutput(); err != nil {
 		return "", fmt.Errorf("building dlm: %w: %s", err, out)
 	}
 	return path, nil
