@@ -293,7 +293,8 @@ type HolderInfo struct {
 	Token int64
 	Mode  Mode
 	TTL   time.Duration
-	// Held is how long ago the grant was made, by the store's clock.
+	// Held is how long ago the grant was made, by the store's clock. Stores that do not
+	// record a hand-over count from when the ticket was taken.
 	Held time.Duration
 	// Remaining is how long the grant runs unless it is renewed.
 	Remaining time.Duration

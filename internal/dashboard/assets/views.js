@@ -107,6 +107,7 @@ export function keyPage(data) {
     h("h2", {}, "Hand-overs"),
     timeline(data),
     note(`Sampled by this server since ${clock(data.sampledSince)}, at most once a second. Holds between two samples are missing.`),
+    note("On etcd, ZooKeeper and Consul, hold times include time in the queue, so holds can appear to overlap."),
   ];
 }
 
