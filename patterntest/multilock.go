@@ -233,6 +233,7 @@ func multiLossOfOne(s *stage) {
 // Keys that are held while others are waited for do not expire, whatever the
 // manager's configuration, and have their time before them in the end.
 func multiKeptAlive(s *stage) {
+	const lease = 3 * lapse // it has to be renewed beside cases that saturate the store
 	a, b := s.open(nil), s.open(&dlm.LockConfig{AutoRenew: dlm.Off})
 	if !s.lapses(b) {
 		return
@@ -240,7 +241,7 @@ func multiKeptAlive(s *stage) {
 	held := s.take(tryKey(a, "b"))
 	var left time.Duration
 	p := queue(s, b, func(ctx context.Context) (*dlm.MultiLock, error) {
-		l, err := dlm.AcquireMulti(ctx, b.OptionsManager, []string{"a", "b"}, lapse)
+		l, err := dlm.AcquireMulti(ctx, b.OptionsManager, []string{"a", "b"}, lease)
 		if err == nil {
 			left = time.Until(l.Deadline())
 		}
@@ -249,14 +250,14 @@ func multiKeptAlive(s *stage) {
 	// This one sees the first key expire, if it does.
 	q := begin(s, func(ctx context.Context) (*dlm.Lock, error) { return a.AcquireLock(ctx, "a", ttl) })
 	select {
-	case <-time.After(lapse + lapse/4):
+	case <-time.After(lease + lease/4):
 	case <-p.done:
 	}
 	still(s, "a key whose time would be up", q)
 	s.release(held)
 	l := await(s, "both keys", p)
-	if left < lapse/2 {
-		s.Errorf("of %v there are %v left", lapse, left)
+	if left < lease/2 {
+		s.Errorf("of %v there are %v left", lease, left)
 	}
 	if err := l.Release(s.ctx); err != nil {
 		s.Error(err)

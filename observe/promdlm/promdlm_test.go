@@ -166,6 +166,11 @@ dlm_lock_wait_seconds_bucket{backend="memory",mode="exclusive",le="1"} 1
 dlm_lock_wait_seconds_bucket{backend="memory",mode="exclusive",le="+Inf"} 1
 dlm_lock_wait_seconds_sum{backend="memory",mode="exclusive"} 0.3
 dlm_lock_wait_seconds_count{backend="memory",mode="exclusive"} 1
+dlm_lock_wait_seconds_bucket{backend="memory",mode="shared",le="0.01"} 0
+dlm_lock_wait_seconds_bucket{backend="memory",mode="shared",le="1"} 0
+dlm_lock_wait_seconds_bucket{backend="memory",mode="shared",le="+Inf"} 0
+dlm_lock_wait_seconds_sum{backend="memory",mode="shared"} 0
+dlm_lock_wait_seconds_count{backend="memory",mode="shared"} 0
 # HELP dlm_locks_acquired_total Locks granted.
 # TYPE dlm_locks_acquired_total counter
 dlm_locks_acquired_total{backend="memory",mode="exclusive"} 2
