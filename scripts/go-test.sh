@@ -7,9 +7,13 @@
 # may pick for the whole program, and the detector would then report false races
 # and miss real ones.
 #
+# It is also off in go-zookeeper v1.0.4, which reads Conn.lastZxid without a lock
+# when it reconnects; see docs/stores/zookeeper.md.
+#
 # Most backend tests wait for a TTL to expire, so more of them run in parallel
 # than there are cores.
 #
 # `make check` runs vet. The detector's pause at exit would add 1s per process.
 export GORACE="atexit_sleep_ms=0 ${GORACE:-}"
-exec go test -vet=off -race -gcflags=modernc.org/sqlite/lib=-race=false -parallel 16 "$@"
+exec go test -vet=off -race -gcflags=modernc.org/sqlite/lib=-race=false \
+	-gcflags=github.com/go-zookeeper/zk=-race=false -parallel 16 "$@"

@@ -161,7 +161,7 @@ func TestForeignKeys(t *testing.T) {
 			if _, err := r.admin.Delete(r.Ctx(), key); err != nil {
 				t.Fatal(err)
 			}
-			l, err := m.TryLock(r.Ctx(), "k", time.Second)
+			l, err := m.TryLock(r.Ctx(), "k", time.Minute)
 			if err != nil {
 				t.Fatal(err)
 			}

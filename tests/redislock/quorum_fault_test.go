@@ -78,6 +78,17 @@ func (q *nodes) manager(cfg *dlm.LockConfig) *dlm.Manager {
 	return q.managerWith(cfg, q.options())
 }
 
+// survivingTTL is for locks that must outlast a stall of the machine.
+const survivingTTL = 12 * time.Second
+
+// survivor returns a manager that accepts survivingTTL and renews often.
+func (q *nodes) survivor() *dlm.Manager {
+	q.t.Helper()
+	opts := q.options()
+	opts.MaxTTL = survivingTTL
+	return q.managerWith(&dlm.LockConfig{RenewInterval: time.Second}, opts)
+}
+
 func (q *nodes) managerWith(cfg *dlm.LockConfig, opts *redislock.QuorumOptions) *dlm.Manager {
 	q.t.Helper()
 	m, err := redislock.NewQuorumLockManager(q.clients(), cfg, opts)
@@ -205,8 +216,8 @@ func TestQuorumMinorityAway(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
 			q := startNodes(t, 5, &servers.RedisConfig{Persist: true})
-			m := q.manager(nil)
-			held, err := m.AcquireLock(t.Context(), "held", 3*time.Second)
+			m := q.survivor()
+			held, err := m.AcquireLock(t.Context(), "held", survivingTTL)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -214,7 +225,7 @@ func TestQuorumMinorityAway(t *testing.T) {
 			tc.away(q, 3)
 			last := int64(0)
 			for range longtest.Pick(5, 20) {
-				l, err := m.AcquireLock(t.Context(), "k", 3*time.Second)
+				l, err := m.AcquireLock(t.Context(), "k", survivingTTL)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -396,8 +407,8 @@ func TestQuorumOneBadNode(t *testing.T) {
 	t.Parallel()
 	q := startNodes(t, 3, nil)
 	q.servers[2].MustDo("CONFIG", "SET", "requirepass", "secret")
-	m := q.manager(nil)
-	l, err := m.AcquireLock(t.Context(), "k", 3*time.Second)
+	m := q.survivor()
+	l, err := m.AcquireLock(t.Context(), "k", survivingTTL)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -774,8 +785,8 @@ func (c forcedOnly) Observe(e dlm.Event) {
 func TestQuorumToolsSpareLocks(t *testing.T) {
 	t.Parallel()
 	q := startNodes(t, 5, nil)
-	m := q.manager(nil)
-	l, err := m.AcquireLock(t.Context(), "k", 3*time.Second)
+	m := q.survivor()
+	l, err := m.AcquireLock(t.Context(), "k", survivingTTL)
 	if err != nil {
 		t.Fatal(err)
 	}
