@@ -58,7 +58,7 @@ func (m *Manager) extend(ctx context.Context, l *Lock, ttl time.Duration) error 
 		return l.err
 	}
 	timeout := m.cfg.CallTimeout
-	if g.renewAt != forever {
+	if g.renewAt != forever && m.cfg.AutoRenew != Off {
 		// The keeper cannot renew it meanwhile: leave time for that before the deadline.
 		timeout = min(timeout, max((g.deadline-m.clock.now())/4*3, minRetry))
 	}

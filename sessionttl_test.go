@@ -45,6 +45,15 @@ func TestAutoRenewOffOutlastsShortSession(t *testing.T) {
 				t.Fatal(err)
 			}
 		}, 94 * time.Second},
+		{"extended slowly", func(t *testing.T, c *client, l *dlm.Lock) {
+			outage := c.Inject(drivertest.Fault{Kind: drivertest.Refuse, Op: drivertest.OpExtend})
+			time.Sleep(15 * time.Second)
+			outage.Remove()
+			c.Inject(drivertest.Fault{Kind: drivertest.Delay, Op: drivertest.OpExtend, Delay: 4 * time.Second, Times: 1})
+			if err := l.Extend(t.Context(), time.Minute); err != nil {
+				t.Fatal(err)
+			}
+		}, 74 * time.Second},
 		{"unconfirmed", func(_ *testing.T, c *client, _ *dlm.Lock) {
 			c.Inject(drivertest.Fault{Kind: drivertest.Fail, Op: drivertest.OpExtend})
 		}, 19 * time.Second},
