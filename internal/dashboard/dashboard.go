@@ -58,6 +58,7 @@ type Dashboard struct {
 // New returns a dashboard. The caller must close it before the backend.
 func New(cfg Config) *Dashboard {
 	d := &Dashboard{cfg: cfg, prefixes: make(map[string]*poller[sample])}
+	//lint:ignore fatcontext it is set once, from the background context
 	d.tasks.ctx, d.tasks.cancel = context.WithCancel(context.Background())
 	d.locks = d.newSampler("", linger)
 	d.findings = &poller[[]findingView]{interval: checkInterval, linger: checkInterval, read: d.readFindings}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -58,14 +59,14 @@ func (slowObserver) Observe(e dlm.Event) {
 func describe(span sdktrace.ReadOnlySpan) string {
 	attrs := attribute.NewSet(span.Attributes()...)
 	key, _ := attrs.Value("dlm.key")
-	text := fmt.Sprint(span.Name(), " ", key.AsString(), " ", span.EndTime().Sub(span.StartTime()), " ", span.Status().Code)
+	words := []string{span.Name(), key.AsString(), fmt.Sprint(span.EndTime().Sub(span.StartTime()), span.Status().Code)}
 	if result, ok := attrs.Value("dlm.result"); ok {
-		text += " " + result.AsString()
+		words = append(words, result.AsString())
 	}
 	for _, e := range span.Events() {
-		text += " " + e.Name + ":" + e.Attributes[len(e.Attributes)-1].Value.AsString()
+		words = append(words, e.Name+":"+e.Attributes[len(e.Attributes)-1].Value.AsString())
 	}
-	return text
+	return strings.Join(words, " ")
 }
 
 // wantSpans runs f under a span, and compares that span's children in the order in which they end.

@@ -52,11 +52,12 @@ func TestGrafanaQueriesParse(t *testing.T) {
 	f := newFixture(t)
 	dashboard := strings.ReplaceAll(f.read(grafanaFile), "$__rate_interval", "5m")
 	f.Must(json.Unmarshal([]byte(dashboard), new(struct{})))
-	rules := "groups:\n- name: panels\n  rules:\n"
+	var rules strings.Builder
+	rules.WriteString("groups:\n- name: panels\n  rules:\n")
 	for i, query := range f.matches(`"expr": ("(?:\\.|[^"])*")`, dashboard) {
-		rules += fmt.Sprintf("  - {record: query%d, expr: %s}\n", i, query[1])
+		fmt.Fprintf(&rules, "  - {record: query%d, expr: %s}\n", i, query[1])
 	}
-	f.wantExit(f.start("promtool", "check", "rules", daemontest.File(t, rules)), 0, "SUCCESS")
+	f.wantExit(f.start("promtool", "check", "rules", daemontest.File(t, rules.String())), 0, "SUCCESS")
 }
 
 func TestMetricsExist(t *testing.T) {
