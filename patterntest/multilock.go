@@ -19,7 +19,6 @@ var multiLockCases = []testCase{
 	{"TryAllOrNothing", multiTryAllOrNothing},
 	{"AnyOrder", multiAnyOrder},
 	{"LossOfOne", multiLossOfOne},
-	{"KeptAliveWhileWaiting", multiKeptAlive},
 	{"Reentry", multiReentry},
 	{"OneByOne", multiOneByOne},
 	{"NothingIsSeenOfARefusal", multiNothingIsSeen},
@@ -233,7 +232,7 @@ func multiLossOfOne(s *stage) {
 // Keys that are held while others are waited for do not expire, whatever the
 // manager's configuration, and have their time before them in the end.
 func multiKeptAlive(s *stage) {
-	const lease = 3 * lapse // it has to be renewed beside cases that saturate the store
+	const lease = 2 * lapse
 	a, b := s.open(nil), s.open(&dlm.LockConfig{AutoRenew: dlm.Off})
 	if !s.lapses(b) {
 		return

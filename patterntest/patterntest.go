@@ -33,9 +33,11 @@ var patterns = []pattern{
 	{"Once", onces},
 }
 
-// Run runs the suite, each case as a parallel subtest of t.
+// Run runs the suite, each case as a subtest of t. Most run in parallel.
 func Run(t *testing.T, cfg *Config) {
 	t.Helper()
+	// This case renews a short lease, so it runs before those that saturate the store.
+	t.Run("MultiLock/KeptAliveWhileWaiting", func(t *testing.T) { multiKeptAlive(newStage(t, cfg)) })
 	for _, p := range patterns {
 		t.Run(p.name, func(t *testing.T) {
 			t.Parallel()
