@@ -1,6 +1,7 @@
 package consullock_test
 
 import (
+	"sync"
 	"testing"
 
 	"github.com/go-dlm/dlm/backends/consullock"
@@ -12,7 +13,14 @@ import (
 // The patterns use short TTLs, so they do not run while other tests start servers.
 func TestPatterns(t *testing.T) {
 	list := servers.StartConsulCluster(t, 1, nil)
+	// More cases at once saturate the server, and withdrawals time out.
+	slots := make(chan struct{}, 3)
+	var running sync.Map
 	patterntest.Run(t, patterntest.Over(func(tb testing.TB) *drivertest.Harness {
+		if _, repeated := running.LoadOrStore(tb, true); !repeated {
+			slots <- struct{}{}
+			tb.Cleanup(func() { <-slots })
+		}
 		return harness(tb, list, consullock.Options{})
 	}))
 }
