@@ -1,0 +1,75 @@
+// Package task runs and paces a backend's background goroutines.
+package task
+
+import (
+	"context"
+	"math/rand/v2"
+	"sync"
+	"time"
+)
+
+// Group is a set of goroutines that ends when a backend closes.
+type Group struct {
+	ctx     context.Context
+	cancel  context.CancelFunc
+	mu      sync.Mutex // orders Go and Stop
+	running sync.WaitGroup
+}
+
+// NewGroup returns an empty group.
+func NewGroup() *Group {
+	ctx, cancel := context.WithCancel(context.Background())
+	return &Group{ctx: ctx, cancel: cancel}
+}
+
+// Context ends when the group is stopped.
+func (g *Group) Context() context.Context { return g.ctx }
+
+// Stopped reports whether Stop has been called.
+func (g *Group) Stopped() bool { return g.ctx.Err() != nil }
+
+// Go runs f in a new goroutine. It returns false if the group is stopped.
+func (g *Group) Go(f func()) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.Stopped() {
+		return false
+	}
+	g.running.Go(f)
+	return true
+}
+
+// Stop ends the group's context. It returns true the first time.
+func (g *Group) Stop() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	defer g.cancel()
+	return !g.Stopped()
+}
+
+// Wait waits for the goroutines of a stopped group.
+func (g *Group) Wait() { g.running.Wait() }
+
+// Sleep waits for d or the end of ctx, and returns the context's error.
+func Sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+	return ctx.Err()
+}
+
+// Backoff returns the pause after consecutive failures. It doubles from 25 ms
+// to one second, with 50 % jitter.
+func Backoff(failures int) time.Duration {
+	d := min(25*time.Millisecond<<min(failures, 6), time.Second)
+	return d/2 + rand.N(d)
+}
+
+// Signal wakes the receiver of a channel with capacity 1. It never blocks.
+func Signal(wake chan<- struct{}) {
+	select {
+	case wake <- struct{}{}:
+	default:
+	}
+}
