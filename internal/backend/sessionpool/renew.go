@@ -1,0 +1,88 @@
+package sessionpool
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/go-dlm/dlm/internal/backend/task"
+)
+
+// minIdle is the shortest time for which a class keeps an unused session.
+const minIdle = time.Minute
+
+// ErrGone is returned by Config.Renew for a session that no longer exists.
+var ErrGone = errors.New("the session has ended")
+
+// WorthRenewing reports whether a live session has used a tenth of its TTL.
+func (s *Session[D, T]) WorthRenewing() bool {
+	return s != nil && !s.ended && s.Age(time.Now()) > s.TTL/10
+}
+
+// RenewSoon requests a background renewal if the session is worth renewing.
+func (s *Session[D, T]) RenewSoon() {
+	if s.WorthRenewing() {
+		task.Signal(s.wake)
+	}
+}
+
+// Renew renews a session now. If the session is gone, Renew ends it and returns [ErrGone].
+func (p *Pool[D, T]) Renew(ctx context.Context, s *Session[D, T]) error {
+	from, err := p.callRenew(ctx, s)
+	p.cfg.Mutex.Lock()
+	defer p.cfg.Mutex.Unlock()
+	switch {
+	case errors.Is(err, ErrGone):
+		p.End(s)
+	case err == nil && from.After(s.renewed):
+		s.renewed = from
+	}
+	return err
+}
+
+func (p *Pool[D, T]) callRenew(ctx context.Context, s *Session[D, T]) (_ time.Time, err error) {
+	defer p.cfg.Package.Recover(&err)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	return p.cfg.Renew(ctx, s)
+}
+
+// keepAlive renews a session every quarter of its TTL, and sooner on request or
+// after a failure.
+func (p *Pool[D, T]) keepAlive(s *Session[D, T]) {
+	for last, failures := s.Created, 0; ; {
+		if failures == 0 {
+			s.awaitRenewal(last)
+		} else {
+			_ = task.Sleep(s.ctx, min(task.Backoff(failures), s.TTL/20))
+		}
+		if p.endIfUnused(s); s.ctx.Err() != nil {
+			return
+		}
+		last = time.Now()
+		if failures++; p.Renew(s.ctx, s) == nil {
+			failures = 0
+		}
+	}
+}
+
+func (s *Session[D, T]) awaitRenewal(last time.Time) {
+	select {
+	case <-s.ctx.Done():
+	case <-time.After(s.TTL/4 - time.Since(last)):
+	case <-s.wake:
+		_ = task.Sleep(s.ctx, s.TTL/20-time.Since(last)) // limits the rate
+	}
+}
+
+func (p *Pool[D, T]) endIfUnused(s *Session[D, T]) {
+	p.cfg.Mutex.Lock()
+	defer p.cfg.Mutex.Unlock()
+	keep := s.TTL
+	if p.current[s.Class] == s {
+		keep = max(minIdle, 3*s.TTL)
+	}
+	if s.ctx.Err() == nil && len(s.members) == 0 && time.Since(s.lastUsed) >= keep {
+		p.End(s)
+	}
+}
