@@ -3,25 +3,7 @@ package dlm
 import (
 	"os"
 	"strconv"
-	"strings"
 	"time"
-	"unicode/utf8"
-
-	"github.com/go-dlm/dlm/driver"
-)
-
-// Bounds on arguments.
-const (
-	// MaxKeyLen is the greatest length of a key in bytes.
-	MaxKeyLen = 512
-	// MinTTL is the shortest time to live. Backends may raise it further.
-	MinTTL = time.Millisecond
-	// MaxTTL is the longest time to live.
-	MaxTTL = 366 * 24 * time.Hour
-	// maxLimit bounds the permits of a key.
-	maxLimit = 1 << 30
-	// maxLabelLen bounds the label within an owner value.
-	maxLabelLen = 128
 )
 
 // Toggle is a switch whose zero value means the default of its field.
@@ -121,17 +103,6 @@ func (c *LockConfig) withDefaults() (LockConfig, error) {
 	return cfg, nil
 }
 
-// checkLabel reports what is wrong with a label; name says whose it is.
-func checkLabel(name, label string) error {
-	if len(label) > maxLabelLen {
-		return invalidf("%s has %d bytes, must have at most %d", name, len(label), maxLabelLen)
-	}
-	if !utf8.ValidString(label) || strings.ContainsFunc(label, func(r rune) bool { return r <= ' ' || r == 0x7f }) {
-		return invalidf("%s %q must be printable UTF-8 without spaces", name, label)
-	}
-	return nil
-}
-
 func defaultLabel() string {
 	pid := strconv.Itoa(os.Getpid())
 	host, err := os.Hostname()
@@ -142,123 +113,9 @@ func defaultLabel() string {
 	return label
 }
 
-// AcquireOptions changes one acquisition. Nil means a plain exclusive lock
-// that waits.
-type AcquireOptions struct {
-	// NoWait refuses at once, with an error matching [ErrHeld], if the key
-	// cannot be granted now.
-	NoWait bool
-	// Shared asks for a shared lock: any number of shared locks of a key may
-	// be held together, but none beside an exclusive one. Backends that
-	// cannot do it return an error matching [errors.ErrUnsupported].
-	Shared bool
-	// Limit is how many exclusive locks of the key may be held at once.
-	// Whoever uses the key at the same time must ask for the same limit, or
-	// gets a [*LimitError]. Zero means 1. It cannot be combined with Shared.
-	Limit int
-	// Resize puts Limit in force in the place of another one, for all who use the key,
-	// as [Semaphore.Resize] says. If one of the two is 1, or if the store cannot do it (see
-	// Resize in its Properties), there is a [*LimitError] as without it. It cannot be
-	// combined with NoWait.
-	Resize bool
-	// MaxHold replaces LockConfig.MaxHold for this lock if it is not zero. On
-	// re-entry, the nearest end counts for all nested locks.
-	MaxHold time.Duration
-	// Label replaces LockConfig.Label for this lock if it is not empty. On
-	// re-entry it is ignored: the lock keeps its value.
-	Label string
-}
-
-// checkKey reports what is wrong with a key.
-func checkKey(key string) error { return checkKeyAs("key", key) }
-
-// checkKeyAs reports what is wrong with a key that goes by this name.
-func checkKeyAs(name, key string) error {
-	switch {
-	case key == "":
-		return invalidf("%s is empty", name)
-	case len(key) > MaxKeyLen:
-		return invalidf("%s has %d bytes, must have at most %d", name, len(key), MaxKeyLen)
-	case !utf8.ValidString(key):
-		return invalidf("%s %q is not valid UTF-8", name, key)
-	}
-	return nil
-}
-
-func checkTTL(ttl time.Duration) error {
-	if ttl < MinTTL || ttl > MaxTTL {
-		return invalidf("ttl is %v, must be between %v and %v", ttl, MinTTL, MaxTTL)
-	}
-	return nil
-}
-
-// checkRenewInterval refuses a renewal interval that a TTL does not outlast.
-func (c *LockConfig) checkRenewInterval(ttl time.Duration) error {
-	if c.AutoRenew == Off || c.RenewInterval == 0 {
-		return nil
-	}
-	if limit := ttl - driftMargin(ttl); c.RenewInterval >= limit {
-		return invalidf("LockConfig.RenewInterval is %v, must be below %v for a ttl of %v", c.RenewInterval, limit, ttl)
-	}
-	return nil
-}
-
-// checkAutoRenew refuses a manager that does not renew its locks.
-func (c *LockConfig) checkAutoRenew(what string) error {
-	if c.AutoRenew == Off {
-		return invalidf("LockConfig.AutoRenew is Off, must be On for %s", what)
-	}
-	return nil
-}
-
-// checkTerm refuses what a leader cannot lead with, for a grace.
-func (c *LockConfig) checkTerm(grace time.Duration) error {
-	if c.MaxHold > 0 && c.MaxHold <= grace {
-		return invalidf("LockConfig.MaxHold is %v, must exceed ElectionConfig.Grace, %v", c.MaxHold, grace)
-	}
-	return c.checkAutoRenew("an election")
-}
-
 // driftMargin is how much earlier than the store a lock's deadline falls: one
 // percent for clocks that run at different rates, and a millisecond for the
 // resolution of timers, as in Redis's description of Redlock.
 func driftMargin(ttl time.Duration) time.Duration {
 	return min(ttl/100+time.Millisecond, ttl/2)
-}
-
-// request builds the backend's request and refuses what the backend cannot do.
-func (o *AcquireOptions) request(key string, ttl time.Duration, p *driver.Properties) (driver.Request, error) {
-	var opts AcquireOptions
-	if o != nil {
-		opts = *o
-	}
-	req := driver.Request{Key: key, TTL: max(ttl, p.MinTTL), Limit: 1, Enqueue: !opts.NoWait}
-	if opts.Limit < 0 || opts.Limit > maxLimit {
-		return req, invalidf("AcquireOptions.Limit is %d, must be between 0 and %d", opts.Limit, maxLimit)
-	}
-	if opts.Resize && opts.NoWait {
-		return req, invalidf("AcquireOptions.Resize is true, must be false with NoWait")
-	}
-	if opts.MaxHold < 0 || opts.MaxHold > MaxTTL {
-		return req, invalidf("AcquireOptions.MaxHold is %v, must be between 0 and %v", opts.MaxHold, MaxTTL)
-	}
-	if err := checkLabel("AcquireOptions.Label", opts.Label); err != nil {
-		return req, err
-	}
-	if opts.Limit > 1 {
-		if opts.Shared {
-			return req, invalidf("AcquireOptions.Limit is %d, must be 0 or 1 for a shared lock", opts.Limit)
-		}
-		if !p.Permits {
-			return req, unsupported("%s has no locks with a limit above 1", p.Name)
-		}
-		req.Limit = opts.Limit
-	}
-	if opts.Shared {
-		if !p.SharedMode {
-			return req, unsupported("%s has no shared locks", p.Name)
-		}
-		req.Mode = driver.Shared
-	}
-	return req, nil
 }

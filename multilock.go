@@ -86,7 +86,7 @@ func acquireMulti(ctx context.Context, m LockManager, noWait bool, keys []string
 	l := &MultiLock{m: m}
 	done := false
 	if manager, ok := m.(*Manager); ok && manager.multi != nil && len(keys) > 1 {
-		l.locks, done, err = manager.takeTogether(ctx, keys, ttl, noWait)
+		l.locks, done, err = manager.acquireAtomically(ctx, keys, ttl, noWait)
 	}
 	if !done {
 		one := take(m.AcquireLock)
