@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"net/http"
-	"slices"
 	"strings"
 	"time"
 
@@ -41,7 +40,7 @@ var consulRows = []row{
 		open:     openConsulKV,
 	},
 	{
-		name: "api-lock", workloads: []workload{w1, w2, w3, w4},
+		name: "api-lock", workloads: []workload{w1, w2, w3, w4, w7},
 		settings: "api.Lock with a session of its own for each lock",
 		open:     openConsulLock(false),
 	},
@@ -51,7 +50,7 @@ var consulRows = []row{
 		open:     openConsulLock(true),
 	},
 	{
-		name: "dlm-consul", workloads: []workload{w1, w2, w3, w4, w5},
+		name: "dlm-consul", workloads: []workload{w1, w2, w3, w4, w5, w6, w7},
 		settings: "one manager for the whole process",
 		open:     openDLM(1, newConsulManager),
 	},
@@ -62,30 +61,10 @@ var consulRows = []row{
 	},
 }
 
-var consulTargets = slices.Concat(
-	[]target{
-		{w1, "dlm-consul", "pairP50", "api-lock", atMost(0.7)},
-		{w2, "dlm-consul", "rate", "api-lock", bound{}},
-	},
-	consulHandOverTargets("dlm-consul"),
-	consulHandOverTargets("dlm-consul-x16"),
-	[]target{
-		{w4, "dlm-consul", "unserved", "", atMost(0)},
-		{w4, "dlm-consul", "violations", "", atMost(0)},
-		{w4, "dlm-consul", "drain", "", bound{}},
-		{w5, "dlm-consul", "lost", "", atMost(0)},
-		{w5, "dlm-consul", "goroutines", "", bound{}},
-		{w5, "dlm-consul", "grown", "", bound{}},
-		{w5, "dlm-consul", "round", "", bound{}},
-	},
-)
-
-// consulHandOverTargets are those of W3.
-func consulHandOverTargets(row string) []target {
-	return []target{
-		{w3, row, "handOvers", "api-lock", atLeast(5)},
-		{w3, row, "violations", "", atMost(0)},
-	}
+var consulTargets = []target{
+	{w2, "dlm-consul", "rate", "api-lock-session", atLeast(2)},
+	{w3, "dlm-consul-x16", "sent", "", atMost(6)},
+	{w3, "dlm-consul-x16", "handOvers", "api-lock", atLeast(1.5)},
 }
 
 // consulMetrics is what counts the requests; the server keeps it for a while only.

@@ -11,6 +11,7 @@ import (
 	"maps"
 	"os"
 	"os/exec"
+	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -114,12 +115,7 @@ func (d *driver) spawn(ctx context.Context, r *row, w workload) (m measurement, 
 	}
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, self, childCommand,
-		"-b", d.set.store.name,
-		"-row", r.name,
-		"-w", strconv.Itoa(int(w)),
-		"-scale", fmt.Sprint(d.set.scale),
-		"-servers", formatServers(list))
+	cmd := exec.CommandContext(ctx, self, childArgs(d.set.store, r, w, d.set.scale, list)...)
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	err = cmd.Run()
@@ -132,6 +128,13 @@ func (d *driver) spawn(ctx context.Context, r *row, w workload) (m measurement, 
 	return m, err
 }
 
+func childArgs(s *store, r *row, w workload, scale float64, list []server) []string {
+	return []string{
+		childCommand, "-b", s.name, "-row", r.name, "-w", strconv.Itoa(int(w)),
+		"-scale", fmt.Sprint(scale), "-servers", formatServers(list),
+	}
+}
+
 // child is the process that makes one measurement.
 func child(ctx context.Context, args []string, stdout io.Writer) error {
 	flags := flag.NewFlagSet(childCommand, flag.ContinueOnError)
@@ -140,6 +143,7 @@ func child(ctx context.Context, args []string, stdout io.Writer) error {
 	work := flags.Int("w", 0, "workload")
 	scale := flags.Float64("scale", 1, "scale")
 	list := flags.String("servers", "", "address/pid of each server, with commas")
+	hold := flags.String("hold", "", "hold this key until killed, and measure nothing")
 	if err := flags.Parse(args); err != nil {
 		return err
 	}
@@ -154,6 +158,10 @@ func child(ctx context.Context, args []string, stdout io.Writer) error {
 	servers, err := parseServers(*list)
 	if err != nil {
 		return err
+	}
+	if *hold != "" {
+		holder := &run{probe: &probe{row: &s.rows[i], servers: servers}, ttl: w7.ttl(*scale)}
+		return holder.holdUntilKilled(ctx, *hold, stdout)
 	}
 	m := measure(ctx, s, &s.rows[i], workload(*work), servers, *scale)
 	return json.NewEncoder(stdout).Encode(m)
@@ -170,7 +178,8 @@ func formatServers(list []server) string {
 func parseServers(text string) ([]server, error) {
 	var list []server
 	for part := range strings.SplitSeq(text, ",") {
-		addr, pid, ok := strings.Cut(part, "/")
+		dir, pid := path.Split(part)
+		addr, ok := strings.CutSuffix(dir, "/")
 		n, err := strconv.Atoi(pid)
 		if !ok || err != nil {
 			return nil, errors.New("not the address and process of a server: " + part)

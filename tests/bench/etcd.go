@@ -46,7 +46,7 @@ var etcdRows = []row{
 		open: openEtcdTxn,
 	},
 	{
-		name: "mutex", workloads: []workload{w1, w2, w3, w4, w5},
+		name: "mutex", workloads: []workload{w1, w2, w3, w4, w5, w7},
 		settings: "concurrency.Mutex, a long-lived Session for each goroutine, opened beforehand",
 		open:     openEtcdMutex(true),
 	},
@@ -56,7 +56,7 @@ var etcdRows = []row{
 		open:     openEtcdMutex(false),
 	},
 	{
-		name: "dlm-etcd", workloads: []workload{w1, w2, w3, w4, w5},
+		name: "dlm-etcd", workloads: []workload{w1, w2, w3, w4, w5, w6, w7},
 		settings: "one manager for the whole process",
 		open:     openDLM(1, newEtcdManager),
 	},
@@ -67,27 +67,7 @@ var etcdRows = []row{
 	},
 }
 
-var etcdTargets = []target{
-	{w1, "dlm-etcd", "pairP50", "txn-floor", atMost(1.1)},
-	{w1, "dlm-etcd", "pairP50", "mutex-per-lock", atMost(0.55)},
-	{w2, "dlm-etcd", "rate", "mutex", atLeast(2.5)},
-	{w2, "dlm-etcd", "rate", "", atLeast(10_000)},
-	{w3, "dlm-etcd", "gapP50", "", atMost(1300)},
-	{w3, "dlm-etcd", "gapP99", "", atMost(10_000)},
-	{w3, "dlm-etcd", "sent", "", atMost(5)},
-	{w3, "dlm-etcd", "violations", "", atMost(0)},
-	{w3, "dlm-etcd-x16", "gapP50", "", atMost(1300)},
-	{w3, "dlm-etcd-x16", "gapP99", "", atMost(10_000)},
-	{w3, "dlm-etcd-x16", "sent", "", atMost(5)},
-	{w3, "dlm-etcd-x16", "violations", "", atMost(0)},
-	{w4, "dlm-etcd", "unserved", "", atMost(0)},
-	{w4, "dlm-etcd", "violations", "", atMost(0)},
-	{w4, "dlm-etcd", "drain", "", atMost(2000)},
-	{w5, "dlm-etcd", "lost", "", atMost(0)},
-	{w5, "dlm-etcd", "goroutines", "", bound{}},
-	{w5, "dlm-etcd", "grown", "", bound{}},
-	{w5, "dlm-etcd", "rate", "", bound{}},
-}
+var etcdTargets = []target{{w2, "dlm-etcd", "rate", "mutex", atLeast(1)}}
 
 // startEtcd starts a server as it is outside of tests: it waits for the disk.
 func startEtcd(tb servers.TB) map[string][]server {

@@ -4,18 +4,21 @@
 //
 //	go run ./tests/bench -b redis -w 1,2 -json bench.json
 //	go run ./tests/bench -b etcd -w 3 -only dlm-*,mutex
+//	go run ./tests/bench publish docs/BENCHMARKS.md bench.json
 //
 // Redis keeps everything in memory. The servers of etcd, PostgreSQL, ZooKeeper and
 // Consul write to the folder for temporary files (TMPDIR) and wait for the disk, as they
 // do by default, so their figures are those of the disk, too.
 //
-// There are five workloads:
+// The workloads:
 //
 //	W1  one goroutine, no contention: the time of acquire and release
 //	W2  64 goroutines on 1000 keys, without waiting: pairs per second
 //	W3  16 goroutines on one key, held for 1 ms: the gap between two holders
 //	W4  1000 waiters on one key: the time until all have had it
 //	W5  10,000 locks held and renewed: memory and traffic
+//	W6  ten times the held locks, permits and waiters: the growth of one call's cost
+//	W7  SIGKILL to a holder: the time until a waiter has the lock
 //
 // Each measurement runs in a process of its own, so that memory, goroutines
 // and connections of one row do not reach the figures of another. In every
@@ -107,15 +110,15 @@ func (set *settings) has(name string) bool {
 }
 
 // defaultRounds has many rounds where one is short and noisy.
-const defaultRounds = "9,3,3,2,1"
+const defaultRounds = "9,3,3,2,1,1,1"
 
 func parse(args []string, stderr io.Writer) (*settings, error) {
 	set := &settings{}
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
 	flags.SetOutput(stderr)
 	name := flags.String("b", "redis", "the store: "+strings.Join(slices.Sorted(maps.Keys(stores)), ", "))
-	works := flags.String("w", "1,2,3,4,5", "the workloads")
-	rounds := flags.String("rounds", defaultRounds, "rounds of every workload, or of W1 to W5 one by one")
+	works := flags.String("w", "1,2,3,4,5,6,7", "the workloads")
+	rounds := flags.String("rounds", defaultRounds, "rounds of every workload, or of W1 to W5 or W7 one by one")
 	patterns := flags.String("only", "", "measure these rows only: names, or patterns such as dlm-*, with commas")
 	flags.Float64Var(&set.scale, "scale", 1, "shorten the workloads by this factor, for a first look")
 	flags.StringVar(&set.json, "json", "", "write everything that was measured to this `file`")
@@ -147,7 +150,7 @@ func (set *settings) fill(name, works, rounds, patterns string) error {
 	}
 	for text := range strings.SplitSeq(works, ",") {
 		n, err := strconv.Atoi(text)
-		if err != nil || workload(n) < w1 || workload(n) > w5 {
+		if err != nil || workload(n) < w1 || workload(n) > w7 {
 			return fmt.Errorf("-w: there is no workload %q", text)
 		}
 		set.workloads = append(set.workloads, workload(n))
@@ -162,11 +165,14 @@ func (set *settings) fill(name, works, rounds, patterns string) error {
 
 func parseRounds(text string) (map[workload]int, error) {
 	parts := strings.Split(text, ",")
-	if len(parts) == 1 {
-		parts = slices.Repeat(parts, int(w5))
-	}
-	if len(parts) != int(w5) {
-		return nil, fmt.Errorf("-rounds: %q is neither one number nor five", text)
+	switch workload(len(parts)) {
+	case 1:
+		parts = slices.Repeat(parts, int(w7))
+	case w5:
+		parts = append(parts, "1", "1")
+	case w7:
+	default:
+		return nil, fmt.Errorf("-rounds: %q is neither one number nor five or seven", text)
 	}
 	rounds := map[workload]int{}
 	for i, part := range parts {
@@ -204,6 +210,9 @@ func match(rows []row, patterns string) ([]row, error) {
 }
 
 func parent(ctx context.Context, args []string, tb servers.TB, stdout, stderr io.Writer) error {
+	if len(args) > 0 && args[0] == publishCommand {
+		return publish(args[1:])
+	}
 	set, err := parse(args, stderr)
 	if err != nil {
 		return err
@@ -232,7 +241,7 @@ func parent(ctx context.Context, args []string, tb servers.TB, stdout, stderr io
 		}
 	}
 	if len(verdicts) > 0 {
-		printTargets(stdout, verdicts, set.scale)
+		printTargets(stdout, verdicts)
 	}
 	if set.json == "" {
 		return err

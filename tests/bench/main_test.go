@@ -39,21 +39,20 @@ func (w logWriter) Write(text []byte) (int, error) {
 	return len(text), nil
 }
 
-// TestSmoke goes the way of the command for each store, all workloads in small. W2
-// knows nothing of the store that W1 does not, but wants 64 connections of some.
+// TestSmoke goes the way of the command for each store, all workloads in small.
 func TestSmoke(t *testing.T) {
 	t.Parallel()
 	// Some peers have leases of a second here, which they lose if they are starved.
 	slots := make(chan struct{}, 2)
 	for _, tt := range []struct {
-		store, workloads, only, ours, floor string
-		target                              string // a line of the output
+		store, only, ours, floor string
+		target                   string // a line of the output
 	}{
-		{"redis", "1,2,3,4,5", "setnx-floor,blpop-floor,dlm-redis,dlm-quorum", "dlm-redis", "setnx-floor", "| W3 Jain, dlm-redis | >= 0.99 | "},
-		{"etcd", "1,3,4,5", "put,txn-floor,mutex*,dlm-etcd", "dlm-etcd", "txn-floor", "| W3 messages per acquisition, dlm-etcd | <= 5 | "},
-		{"consul", "1,3,4,5", "leader,kv-floor,api-lock-session,dlm-consul", "dlm-consul", "kv-floor", "| W3 hand-overs to another/s, dlm-consul / api-lock | >= 5 | "},
-		{"postgres", "1,3,4,5", "select1,*-floor,*-pglock,dlm-postgres,dlm-advisory", "dlm-postgres", "row-floor", "| W5 statements per renewal round, dlm-postgres | <= 200 | "},
-		{"zookeeper", "1,3,4,5", "exists,create-floor,zk-lock,dlm-zookeeper", "dlm-zookeeper", "create-floor", "| W3 packets per acquisition, dlm-zookeeper | <= 4 | "},
+		{"redis", "setnx-floor,blpop-floor,dlm-redis,dlm-quorum", "dlm-redis", "setnx-floor", "| W2 pairs/s, dlm-redis / rueidislock | >= 1 | "},
+		{"etcd", "put,txn-floor,mutex*,dlm-etcd", "dlm-etcd", "txn-floor", "| W2 pairs/s, dlm-etcd / mutex | >= 1 | "},
+		{"consul", "leader,kv-floor,api-lock-session,dlm-consul", "dlm-consul", "kv-floor", "| W2 pairs/s, dlm-consul / api-lock-session | >= 2 | "},
+		{"postgres", "select1,*-floor,*-pglock,dlm-postgres,dlm-advisory", "dlm-postgres", "row-floor", "| W2 pairs/s, dlm-postgres / cirello-pglock | >= 1 | "},
+		{"zookeeper", "exists,create-floor,zk-lock,dlm-zookeeper", "dlm-zookeeper", "create-floor", "| W2 pairs/s, dlm-zookeeper / zk-lock | >= 1 | "},
 	} {
 		if tt.store != "redis" && !longtest.Enabled {
 			continue
@@ -62,14 +61,14 @@ func TestSmoke(t *testing.T) {
 			t.Parallel()
 			slots <- struct{}{}
 			defer func() { <-slots }()
-			smoke(t, stores[tt.store], tt.workloads, tt.only, tt.ours, tt.floor, tt.target)
+			smoke(t, stores[tt.store], tt.only, tt.ours, tt.floor, tt.target)
 		})
 	}
 }
 
-func smoke(t *testing.T, s *store, workloads, only, ours, floor, target string) {
+func smoke(t *testing.T, s *store, only, ours, floor, target string) {
 	file := filepath.Join(t.TempDir(), "bench.json")
-	args := []string{"-b", s.name, "-w", workloads, "-scale", "0.02", "-rounds", "1", "-only", only, "-json", file}
+	args := []string{"-b", s.name, "-scale", "0.02", "-rounds", "1", "-only", only, "-json", file}
 	var stdout bytes.Buffer
 	if err := parent(t.Context(), args, t, &stdout, logWriter{t}); err != nil {
 		t.Fatal(err)
@@ -89,9 +88,7 @@ func smoke(t *testing.T, s *store, workloads, only, ours, floor, target string) 
 	}
 	for _, row := range rows {
 		for _, w := range row.workloads {
-			if strings.Contains(workloads, w.String()[1:]) {
-				checkMeasurement(t, r.Measurements, w, row.name)
-			}
+			checkMeasurement(t, r.Measurements, w, row.name)
 		}
 	}
 	for w, table := range tables {
@@ -150,7 +147,7 @@ func TestParse(t *testing.T) {
 		{"all flags", strings.Fields("-b redis -w 3,4 -rounds 2 -scale 0.5 -only ping,dlm-* -json x"), ""},
 		{"rounds one by one", strings.Fields("-rounds 3,3,3,2,0"), ""},
 		{"unknown store", strings.Fields("-b nothing"), `no store "nothing"`},
-		{"unknown workload", strings.Fields("-w 6"), `no workload "6"`},
+		{"unknown workload", strings.Fields("-w 8"), `no workload "8"`},
 		{"two rounds", strings.Fields("-rounds 1,2"), "neither one number nor five"},
 		{"bad round", strings.Fields("-rounds 1,2,3,4,x"), `"x" is no number`},
 		{"bad scale", strings.Fields("-scale 2"), "at most 1"},

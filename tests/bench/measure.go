@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// workload is one of the five ways in which the rows are used.
+// workload is one of the ways in which the rows are used.
 type workload int
 
 // The workloads. Each states what it does and what its figures mean where it
@@ -22,6 +22,8 @@ const (
 	w3                     // one key, contended
 	w4                     // one key, many waiters
 	w5                     // many locks held
+	w6                     // growth
+	w7                     // recovery
 )
 
 func (w workload) String() string { return fmt.Sprintf("W%d", int(w)) }
@@ -29,10 +31,21 @@ func (w workload) String() string { return fmt.Sprintf("W%d", int(w)) }
 // ttl is the lease of every lock, and three renewals.
 const ttl = 10 * time.Second
 
+// ttl shortens the lease of the workloads that last as long as a lease.
+func (w workload) ttl(scale float64) time.Duration {
+	switch w {
+	case w5:
+		return max(time.Duration(float64(ttl)*scale), time.Second)
+	case w7:
+		return max(time.Duration(float64(ttl)*scale), 2*time.Second)
+	}
+	return ttl
+}
+
 // workers is how many goroutines of a workload use the row at the same time.
 func (w workload) workers(scale float64) int {
 	switch w {
-	case w2, w5:
+	case w2, w5, w6:
 		return 64
 	case w3:
 		return 16
@@ -73,7 +86,7 @@ type run struct {
 // measure runs one workload on one row, in this process.
 func measure(ctx context.Context, s *store, r *row, w workload, list []server, scale float64) measurement {
 	m := measurement{Row: r.name, Workload: w, At: time.Now().UTC().Truncate(time.Second)}
-	f := &run{store: s, scale: scale, ttl: ttl, figures: figures{}}
+	f := &run{store: s, scale: scale, ttl: w.ttl(scale), figures: figures{}}
 	if err := f.measure(ctx, r, w, list); err != nil {
 		m.Error = err.Error()
 	}
@@ -89,10 +102,6 @@ func measure(ctx context.Context, s *store, r *row, w workload, list []server, s
 }
 
 func (f *run) measure(ctx context.Context, r *row, w workload, list []server) error {
-	if w == w5 {
-		// Fewer locks for a shorter time, but still three renewals.
-		f.ttl = max(time.Duration(float64(ttl)*f.scale), min(ttl, time.Second))
-	}
 	var err error
 	if f.probe, err = newProbe(ctx, f.store, r, list); err != nil {
 		return err
@@ -111,6 +120,10 @@ func (f *run) measure(ctx context.Context, r *row, w workload, list []server) er
 		return f.crowd(ctx)
 	case w5:
 		return f.hold(ctx)
+	case w6:
+		return f.growth(ctx)
+	case w7:
+		return f.recovery(ctx)
 	}
 	return fmt.Errorf("no workload %v", w)
 }

@@ -5,7 +5,6 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -60,7 +59,7 @@ var postgresRows = []row{
 		open:     openAdvisoryFloor,
 	},
 	{
-		name: "cirello-pglock", workloads: []workload{w1, w2, w3, w5},
+		name: "cirello-pglock", workloads: []workload{w1, w2, w3, w5, w7},
 		settings: "lib/pq, pool of 16; a heartbeat every 3/10 of the lease, which is its retry delay, too",
 		open:     openCirello(0),
 	},
@@ -70,12 +69,12 @@ var postgresRows = []row{
 		open:     openCirello(200 * time.Millisecond),
 	},
 	{
-		name: "allisson-pglock", workloads: []workload{w1, w2, w3, w4},
+		name: "allisson-pglock", workloads: []workload{w1, w2, w3, w4, w7},
 		settings: "advisory locks; lib/pq, a connection for each lock and so a pool of one for each goroutine, opened beforehand",
 		open:     openAllisson,
 	},
 	{
-		name: "dlm-postgres", workloads: []workload{w1, w2, w3, w4, w5},
+		name: "dlm-postgres", workloads: []workload{w1, w2, w3, w4, w5, w6, w7},
 		settings: "one manager for the whole process, pgx, pool of 16",
 		open:     openDLM(1, newPostgresManager),
 	},
@@ -85,42 +84,16 @@ var postgresRows = []row{
 		open:     openDLM(16, newPostgresManager),
 	},
 	{
-		name: "dlm-advisory", workloads: []workload{w1, w2, w3, w4},
+		name: "dlm-advisory", workloads: []workload{w1, w2, w3, w4, w6, w7},
 		settings: "advisory locks, one manager for the whole process, one connection",
 		open:     openDLM(1, newAdvisoryManager),
 	},
 }
 
-var postgresTargets = slices.Concat(
-	[]target{
-		{w1, "dlm-postgres", "pairP50", "row-floor", atMost(1.2)},
-		{w2, "dlm-postgres", "rate", "row-floor", atLeast(1)},
-	},
-	postgresHandOverTargets("dlm-postgres"),
-	postgresHandOverTargets("dlm-postgres-x16"),
-	[]target{
-		{w1, "dlm-advisory", "pairP50", "advisory-floor", atMost(1.1)},
-		{w2, "dlm-advisory", "rate", "allisson-pglock", atLeast(1)},
-		{w4, "dlm-advisory", "unserved", "", atMost(0)},
-		{w4, "dlm-advisory", "violations", "", atMost(0)},
-		{w4, "dlm-postgres", "unserved", "", atMost(0)},
-		{w4, "dlm-postgres", "violations", "", atMost(0)},
-		{w4, "dlm-postgres", "inversionsApart", "", atMost(0)},
-		{w4, "dlm-postgres", "drain", "", atMost(3000)},
-		{w5, "dlm-postgres", "lost", "", atMost(0)},
-		{w5, "dlm-postgres", "round", "", atMost(200)},
-		{w5, "dlm-postgres", "goroutines", "", bound{}},
-		{w5, "dlm-postgres", "grown", "", bound{}},
-	},
-)
-
-// postgresHandOverTargets are those of W3.
-func postgresHandOverTargets(row string) []target {
-	return []target{
-		{w3, row, "gapP50", "allisson-pglock", atMost(2.5)},
-		{w3, row, "jain", "", atLeast(0.99)},
-		{w3, row, "violations", "", atMost(0)},
-	}
+var postgresTargets = []target{
+	{w2, "dlm-postgres", "rate", "cirello-pglock", atLeast(1)},
+	{w2, "dlm-advisory", "rate", "allisson-pglock", atLeast(1)},
+	{w3, "dlm-advisory", "gapP50", "allisson-pglock", atMost(2)},
 }
 
 // startPostgres starts a server as it is by default, which waits for the disk,

@@ -36,7 +36,7 @@ func clusterRows(cluster string, newManager func(context.Context, openConfig) (*
 	}
 	return []row{
 		{
-			name: "dlm-" + cluster, servers: cluster, workloads: []workload{w1, w2, w3, w4, w5},
+			name: "dlm-" + cluster, servers: cluster, workloads: []workload{w1, w2, w3, w4, w5, w6, w7},
 			settings: "one manager, connected to the leader", open: through(0),
 		},
 		{

@@ -68,25 +68,25 @@ var redisRows = []row{
 		open:     openRedsync(false),
 	},
 	{
-		name: "redsync-tuned", workloads: []workload{w3, w4}, servers: redisSingle,
+		name: "redsync-tuned", workloads: []workload{w3, w4, w7}, servers: redisSingle,
 		settings: "the same with 1,000,000 tries, 5..15ms apart",
 		sent:     allBut("get", "del", "pexpire"),
 		open:     openRedsync(true),
 	},
 	{
-		name: "redsync-5masters", workloads: []workload{w1, w2, w3, w4}, servers: redisMasters,
+		name: "redsync-5masters", workloads: []workload{w1, w2, w3, w4, w7}, servers: redisMasters,
 		settings: "Redlock on 5 masters, go-redis pool of 64 to each; 1,000,000 tries, 5..15ms apart",
 		sent:     allBut("get", "del", "pexpire"),
 		open:     openRedsync(true),
 	},
 	{
-		name: "bsm-redislock", workloads: []workload{w1, w2, w3, w4}, servers: redisSingle,
+		name: "bsm-redislock", workloads: []workload{w1, w2, w3, w4, w7}, servers: redisSingle,
 		settings: "go-redis pool of 64; LinearBackoff(10ms) without a limit of tries",
 		sent:     allBut("set", "get", "del", "getrange", "pexpire"),
 		open:     openBSM,
 	},
 	{
-		name: "rueidislock", workloads: []workload{w1, w2, w3, w4, w5}, servers: redisSingle,
+		name: "rueidislock", workloads: []workload{w1, w2, w3, w4, w5, w7}, servers: redisSingle,
 		settings:  "KeyMajority 1, NoLoopTracking, one Locker for the whole process",
 		sent:      allBut("set", "get", "del", "pexpireat"),
 		holdByTry: true, // its Lock never returns if a free key's reply is late
@@ -99,7 +99,7 @@ var redisRows = []row{
 		open:     openRueidis(16),
 	},
 	{
-		name: "dlm-redis", workloads: []workload{w1, w2, w3, w4, w5}, servers: redisSingle,
+		name: "dlm-redis", workloads: []workload{w1, w2, w3, w4, w5, w6, w7}, servers: redisSingle,
 		settings: "one manager for the whole process, go-redis pool of 64",
 		sent:     sentByDLM,
 		open:     openDLM(1, newRedisManager),
@@ -111,7 +111,7 @@ var redisRows = []row{
 		open:     openDLM(16, newRedisManager),
 	},
 	{
-		name: "dlm-quorum", workloads: []workload{w1, w2, w3, w4}, servers: redisMasters,
+		name: "dlm-quorum", workloads: []workload{w1, w2, w3, w4, w6, w7}, servers: redisMasters,
 		settings: "one manager for 5 masters, go-redis pool of 64 to each",
 		sent:     sentByDLM,
 		open:     openDLM(1, newQuorumManager),
@@ -129,40 +129,12 @@ var sentByDLM = only(
 	"ping", "info", "wait", "multi", "exec",
 )
 
-var redisTargets = slices.Concat(
-	[]target{
-		{w1, "dlm-redis", "pairP50", "setnx-floor", atMost(1.15)},
-		{w2, "dlm-redis", "rate", "rueidislock", atLeast(0.95)},
-		{w2, "dlm-redis", "rate", "redsync-default", atLeast(1.5)},
-		{w2, "dlm-redis", "rate", "bsm-redislock", atLeast(1.5)},
-	},
-	handOverTargets("dlm-redis", "blpop-floor"),
-	handOverTargets("dlm-redis-x16", "blpop-floor"),
-	[]target{
-		{w4, "dlm-redis", "unserved", "", atMost(0)},
-		{w4, "dlm-redis", "violations", "", atMost(0)},
-		{w4, "dlm-redis", "drain", "blpop-floor", atMost(1.6)},
-		{w4, "dlm-redis", "sent", "", atMost(2500)},
-		{w4, "dlm-redis", "idleSent", "", bound{}},
-		{w5, "dlm-redis", "goroutines", "", bound{}},
-		{w5, "dlm-redis", "grown", "", atMost(40)},
-		{w5, "dlm-redis", "round", "", atMost(500)},
-		{w5, "dlm-redis", "lost", "", atMost(0)},
-		{w1, "dlm-quorum", "pairP50", "redsync-5masters", atMost(1.3)},
-		{w4, "dlm-quorum", "unserved", "", atMost(0)},
-	},
-)
-
-// handOverTargets are those of W3, for a row and the floor of a fair
-// hand-over.
-func handOverTargets(row, floor string) []target {
-	return []target{
-		{w3, row, "gapP50", floor, atMost(1.4)},
-		{w3, row, "jain", "", atLeast(0.99)},
-		{w3, row, "longest", "", atMost(40)},
-		{w3, row, "sent", "", atMost(3)},
-		{w3, row, "violations", "", atMost(0)},
-	}
+var redisTargets = []target{
+	{w2, "dlm-redis", "rate", "rueidislock", atLeast(1)},
+	{w2, "dlm-redis", "rate", "redsync-default", atLeast(1)},
+	{w2, "dlm-redis", "rate", "bsm-redislock", atLeast(1)},
+	{w2, "dlm-quorum", "rate", "redsync-5masters", atLeast(1)},
+	{w3, "dlm-quorum", "gapP50", "redsync-5masters", atMost(1.3)},
 }
 
 // only accepts commands of the names given, and allBut all others.

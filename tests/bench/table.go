@@ -105,6 +105,19 @@ var tables = map[workload]table{
 		{key: "lost", head: "lost of 200", worst: most},
 		{key: "failures", head: "errors", worst: most},
 	}},
+	w6: {"cost of one operation, and its ratio at ten times the size", "heldRatio", []column{
+		{key: "held", head: "pair beside held locks us"},
+		{key: "heldRatio", head: "held x10"},
+		{key: "list", head: "List per lock us"},
+		{key: "listRatio", head: "List x10"},
+		{key: "permits", head: "pair beside permits us"},
+		{key: "permitsRatio", head: "permits x10"},
+		{key: "waiters", head: "hand-over us"},
+		{key: "waitersRatio", head: "waiters x10"},
+	}},
+	w7: {"recovery after a holder's SIGKILL", "recovery", []column{
+		{key: "recovery", head: "recovery s", spread: true},
+	}},
 }
 
 // head is the column's head for a store.
@@ -154,7 +167,7 @@ func (o outcomes) value(w workload, row, key string) float64 {
 
 // print writes a table for each workload that was measured, as Markdown.
 func (o outcomes) print(to io.Writer, s *store) {
-	for w := w1; w <= w5; w++ {
+	for w := w1; w <= w7; w++ {
 		var lines [][]string
 		for _, r := range s.rows {
 			if rounds := o.rounds(w, r.name); rounds > 0 {

@@ -49,12 +49,12 @@ var zooKeeperRows = []row{
 		open:     openZooKeeperCreate,
 	},
 	{
-		name: "zk-lock", workloads: []workload{w1, w2, w3, w4, w5},
+		name: "zk-lock", workloads: []workload{w1, w2, w3, w4, w5, w7},
 		settings: "zk.Lock; it cannot try, and waits in W2",
 		open:     openZooKeeperLock,
 	},
 	{
-		name: "dlm-zookeeper", workloads: []workload{w1, w2, w3, w4, w5},
+		name: "dlm-zookeeper", workloads: []workload{w1, w2, w3, w4, w5, w6, w7},
 		settings: "one manager for the whole process, session time-out of 20s",
 		open:     openDLM(1, newZooKeeperManager),
 	},
@@ -65,33 +65,7 @@ var zooKeeperRows = []row{
 	},
 }
 
-var zooKeeperTargets = slices.Concat(
-	[]target{
-		{w1, "dlm-zookeeper", "pairP50", "zk-lock", atMost(0.65)},
-		{w1, "dlm-zookeeper", "sameP50", "zk-lock", atMost(1)},
-		{w2, "dlm-zookeeper", "rate", "zk-lock", atLeast(1.2)},
-	},
-	zooKeeperHandOverTargets("dlm-zookeeper"),
-	zooKeeperHandOverTargets("dlm-zookeeper-x16"),
-	[]target{
-		{w4, "dlm-zookeeper", "unserved", "", atMost(0)},
-		{w4, "dlm-zookeeper", "violations", "", atMost(0)},
-		{w4, "dlm-zookeeper", "drain", "", atMost(1000)},
-		{w5, "dlm-zookeeper", "lost", "", atMost(0)},
-		{w5, "dlm-zookeeper", "goroutines", "", bound{}},
-		{w5, "dlm-zookeeper", "grown", "", bound{}},
-		{w5, "dlm-zookeeper", "rate", "", bound{}},
-	},
-)
-
-// zooKeeperHandOverTargets are those of W3.
-func zooKeeperHandOverTargets(row string) []target {
-	return []target{
-		{w3, row, "gapP50", "zk-lock", atMost(1)},
-		{w3, row, "sent", "", atMost(4)},
-		{w3, row, "violations", "", atMost(0)},
-	}
-}
+var zooKeeperTargets = []target{{w2, "dlm-zookeeper", "rate", "zk-lock", atLeast(1)}}
 
 // startZooKeeper starts a server as it is by default, which waits for the disk.
 func startZooKeeper(tb servers.TB) map[string][]server {

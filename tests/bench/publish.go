@@ -1,0 +1,154 @@
+package main
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// publishCommand writes the results of earlier runs into a Markdown page.
+const publishCommand = "publish"
+
+// figureRef names one figure of one workload.
+type figureRef struct {
+	workload  workload
+	key, head string
+}
+
+var (
+	comparedFigures = []figureRef{
+		{w1, "pairP50", "W1 pair p50, µs"},
+		{w1, "pairP99", "W1 p99, µs"},
+		{w2, "rate", "W2 pairs/s"},
+		{w3, "gapP50", "W3 gap p50, µs"},
+		{w3, "handOvers", "W3 hand-overs/s"},
+		{w3, "longest", "W3 longest wait, ms"},
+		{w3, "sent", "W3 requests per acquisition"},
+		{w7, "recovery", "W7 recovery, s"},
+	}
+	growthFigures = []figureRef{
+		{w6, "held", "Pair beside 1,000 locks, µs"},
+		{w6, "heldRatio", "×10"},
+		{w6, "list", "List, µs per lock"},
+		{w6, "listRatio", "×10"},
+		{w6, "permits", "Pair beside 300 permits, µs"},
+		{w6, "permitsRatio", "×10"},
+		{w6, "waiters", "Hand-over with 300 waiters, µs"},
+		{w6, "waitersRatio", "×10"},
+	}
+)
+
+// storeResults merges the reports of one store.
+type storeResults struct {
+	store    *store
+	version  string
+	measured outcomes
+}
+
+// publish takes a page and -json files. It replaces the page's marked sections
+// and writes the plots to the directory "images" beside it.
+func publish(args []string) error {
+	if len(args) < 2 {
+		return errors.New("usage: bench publish PAGE.md REPORT.json [REPORT.json ...]")
+	}
+	results, err := readResults(args[1:])
+	if err != nil {
+		return err
+	}
+	page, err := os.ReadFile(args[0])
+	if err != nil {
+		return err
+	}
+	for name, write := range map[string]func(io.Writer){
+		"comparison": func(to io.Writer) { writeFigures(to, results, comparedFigures) },
+		"growth":     func(to io.Writer) { writeFigures(to, results, growthFigures) },
+		"targets":    func(to io.Writer) { writeTargets(to, results) },
+	} {
+		if page, err = replaceSection(page, name, write); err != nil {
+			return fmt.Errorf("%s: %w", args[0], err)
+		}
+	}
+	if err := writePlots(filepath.Join(filepath.Dir(args[0]), "images"), results); err != nil {
+		return err
+	}
+	return os.WriteFile(args[0], page, 0o644)
+}
+
+func readResults(files []string) (results []storeResults, err error) {
+	byStore := make(map[string]storeResults)
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			return nil, err
+		}
+		var r report
+		if err := json.Unmarshal(text, &r); err != nil {
+			return nil, fmt.Errorf("%s: %w", file, err)
+		}
+		if stores[r.Store] == nil {
+			return nil, fmt.Errorf("%s: there is no store %q", file, r.Store)
+		}
+		byStore[r.Store] = storeResults{stores[r.Store], r.Servers, append(byStore[r.Store].measured, r.Measurements...)}
+	}
+	for _, name := range slices.Sorted(maps.Keys(byStore)) {
+		results = append(results, byStore[name])
+	}
+	return results, nil
+}
+
+func replaceSection(page []byte, name string, write func(io.Writer)) ([]byte, error) {
+	begin, end := []byte("<!-- "+name+" -->\n"), []byte("<!-- /"+name+" -->")
+	before, rest, _ := bytes.Cut(page, begin)
+	_, after, ok := bytes.Cut(rest, end)
+	if !ok {
+		return nil, fmt.Errorf("no section from %q to %q", begin, end)
+	}
+	var section bytes.Buffer
+	write(&section)
+	return slices.Concat(before, begin, section.Bytes(), end, after), nil
+}
+
+func (r *row) ours() bool { return strings.HasPrefix(r.name, "dlm-") }
+
+func (r *row) floor() bool { return strings.HasPrefix(r.settings, "floor") }
+
+// writeFigures writes a line for each row that has one of the figures.
+func writeFigures(to io.Writer, results []storeResults, figures []figureRef) {
+	heads := []string{"Store", "Row"}
+	for _, f := range figures {
+		heads = append(heads, f.head)
+	}
+	var lines [][]string
+	for _, s := range results {
+		title := s.version
+		for _, r := range s.store.rows {
+			cells, measured := []string{title, r.name}, false
+			for _, f := range figures {
+				x := s.measured.value(f.workload, r.name, f.key)
+				cells, measured = append(cells, show(x)), measured || !math.IsNaN(x)
+			}
+			if measured {
+				lines, title = append(lines, cells), ""
+			}
+		}
+	}
+	writeTable(to, heads, lines)
+}
+
+func writeTargets(to io.Writer, results []storeResults) {
+	var verdicts []verdict
+	for _, s := range results {
+		for _, t := range s.store.targets {
+			verdicts = append(verdicts, t.check(s.store, s.measured))
+		}
+	}
+	writeVerdicts(to, verdicts)
+}
