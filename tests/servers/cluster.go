@@ -25,12 +25,13 @@ type Cluster struct {
 // the first again if there are more replicas than primaries. It returns when all
 // nodes agree and take commands, which takes at least 2 s. Without a primary, a
 // majority of the others makes its replica one; there is none with fewer than
-// three primaries.
-func StartCluster(tb TB, primaries, replicas int) *Cluster {
+// three primaries. args are further arguments of redis-server, and override those
+// of this package.
+func StartCluster(tb TB, primaries, replicas int, args ...string) *Cluster {
 	tb.Helper()
 	c := &Cluster{tb: tb}
 	for range primaries + replicas {
-		c.Nodes = append(c.Nodes, newNode(tb))
+		c.Nodes = append(c.Nodes, newNode(tb, args))
 	}
 	startAll(tb, c.Nodes)
 	if err := c.create(primaries); err != nil {
@@ -40,7 +41,7 @@ func StartCluster(tb TB, primaries, replicas int) *Cluster {
 	return c
 }
 
-func newNode(tb TB) *Redis {
+func newNode(tb TB, extra []string) *Redis {
 	tb.Helper()
 	r := newRedis(tb, nil)
 	r.withBus = redisVersion(r.bin) >= 7 // older servers cannot choose the port
@@ -60,7 +61,7 @@ func newNode(tb TB) *Redis {
 		if r.withBus {
 			args = append(args, "--cluster-port", strconv.Itoa(r.bus))
 		}
-		return r.dataArgs(&RedisConfig{Args: args})
+		return r.dataArgs(&RedisConfig{Args: append(args, extra...)})
 	}
 	return r
 }

@@ -1,6 +1,7 @@
 package servers
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -29,6 +30,8 @@ type ConsulConfig struct {
 	Sync bool
 	// HCL is further configuration, such as `limits { http_max_conns_per_client = 10 }`.
 	HCL string
+	// Program replaces the default build of consulnode; see [BuildServer].
+	Program string
 }
 
 // ConsulToken is the management token of servers with ACLs.
@@ -84,7 +87,7 @@ func startConsul(tb TB, n int, cfg *ConsulConfig, cluster []*Consul) []*Consul {
 	if !cfg.Sync {
 		memory = consulMemoryDir(tb)
 	}
-	spec := memberSpec{what: "Consul", bin: bin, count: n, extraPorts: 2, tls: cfg.TLS}
+	spec := memberSpec{what: "Consul", bin: cmp.Or(cfg.Program, bin), count: n, extraPorts: 2, tls: cfg.TLS}
 	return startMembers(tb, spec, func(i int, all []*Consul) {
 		c := all[i]
 		if cfg.ACL {
@@ -175,9 +178,7 @@ func (c *Consul) Token() string { return c.token }
 // Terminate sends SIGTERM and does not wait. A client agent then leaves the cluster.
 func (c *Consul) Terminate() {
 	c.tb.Helper()
-	p := c.current()
-	p.noted.Store(true)
-	if err := p.signal(syscall.SIGTERM); err != nil {
+	if err := c.BeginShutdown(); err != nil {
 		c.tb.Fatalf("servers: terminating Consul on %s: %v", c.Addr(), err)
 	}
 }

@@ -153,7 +153,7 @@ func (d *daemon) spawn() (*process, error) {
 	if d.proc != nil && !d.proc.exited() {
 		return nil, errors.New("it was started at the same time by somebody else")
 	}
-	p, err := startProcessAs(d.who, d.dir, d.bin, d.argv())
+	p, err := startProcess(d.tb, d.who, d.dir, d.bin, d.argv(), append([]int{d.port}, d.extraPorts...))
 	if err == nil {
 		d.proc = p
 	}

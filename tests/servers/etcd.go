@@ -1,6 +1,7 @@
 package servers
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,6 +26,8 @@ type EtcdConfig struct {
 	Sync bool
 	// TLS has the server speak TLS and not plain TCP to clients.
 	TLS bool
+	// Program replaces the default build of etcdnode; see [BuildServer].
+	Program string
 }
 
 // StartEtcd starts one server. It returns when the server serves requests. A nil
@@ -41,7 +44,7 @@ func StartEtcdCluster(tb TB, n int, cfg *EtcdConfig) []*Etcd {
 	if cfg == nil {
 		cfg = &EtcdConfig{}
 	}
-	spec := memberSpec{what: "etcd", bin: etcdProgram(tb, cfg.Old), count: n, extraPorts: 1, tls: cfg.TLS}
+	spec := memberSpec{what: "etcd", bin: cmp.Or(cfg.Program, etcdProgram(tb, cfg.Old)), count: n, extraPorts: 1, tls: cfg.TLS}
 	return startMembers(tb, spec, func(i int, all []*Etcd) {
 		e := all[i]
 		e.argv, e.ready = func() []string { return e.args(cfg, all) }, e.healthy

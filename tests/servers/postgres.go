@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -43,6 +44,8 @@ type Postgres struct {
 	daemon
 	home string // of the server's programs
 	tls  bool
+	// upstream is the server that a replica follows.
+	upstream atomic.Pointer[Postgres]
 }
 
 // StartPostgres starts one server. It returns when the server answers and, for a
@@ -76,20 +79,20 @@ func StartPostgres(tb TB, cfg *PostgresConfig) *Postgres {
 		}
 		return args
 	}
-	primary := cfg.ReplicaOf
+	p.upstream.Store(cfg.ReplicaOf)
 	p.ready = func(ctx context.Context) error {
 		if err := p.answers(ctx); err != nil {
 			return err
 		}
+		primary := p.upstream.Load()
 		if primary == nil || primary.current().exited() || primary.current().paused.Load() {
 			return nil
 		}
 		return primary.followed(ctx, p.port)
 	}
 	p.begin(func() error {
-		if primary != nil {
-			return p.run(filepath.Join(p.home, "pg_basebackup"), "-D", p.data(), "-R", "-X", "stream", "-c", "fast", "--no-sync",
-				"-d", fmt.Sprintf("host=127.0.0.1 port=%d user=postgres application_name=r%d", primary.port, p.port))
+		if cfg.ReplicaOf != nil {
+			return p.copyFrom(cfg.ReplicaOf)
 		}
 		from, err := p.template()
 		if err != nil {
@@ -255,6 +258,7 @@ func (p *Postgres) PauseSession(pid int) (resume func()) {
 // Promote makes a primary of a replica.
 func (p *Postgres) Promote() {
 	p.tb.Helper()
+	p.upstream.Store(nil)
 	p.MustDo("postgres", "select pg_promote(true, 60)")
 	err := poll(changePatience, func(ctx context.Context) error {
 		rows, err := p.Do(ctx, "postgres", "select pg_is_in_recovery()::text")

@@ -31,12 +31,9 @@ type process struct {
 // startProcess runs a program in a folder. It must not be called by a goroutine
 // that is locked to its thread: where the kernel kills orphans, an orphan is a
 // child whose parent's thread ended.
-func startProcess(dir, bin string, args []string) (*process, error) {
-	return startProcessAs(nil, dir, bin, args)
-}
-
-// startProcessAs is startProcess for another user, nil for the same.
-func startProcessAs(who *account, dir, bin string, args []string) (*process, error) {
+//
+// who is nil for the current user. ports are passed to tb if it is a [Launcher].
+func startProcess(tb TB, who *account, dir, bin string, args []string, ports []int) (*process, error) {
 	p := &process{log: filepath.Join(dir, logName), done: make(chan struct{})}
 	f, err := os.OpenFile(p.log, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
@@ -50,6 +47,11 @@ func startProcessAs(who *account, dir, bin string, args []string) (*process, err
 	p.cmd.Dir = dir
 	p.cmd.Stdout, p.cmd.Stderr = f, f
 	p.cmd.SysProcAttr = childAttributes(who)
+	if l, ok := tb.(Launcher); ok {
+		if err := l.PrepareServer(p.cmd, ports); err != nil {
+			return nil, err
+		}
+	}
 	if err := p.cmd.Start(); err != nil {
 		return nil, err
 	}

@@ -348,7 +348,11 @@ func (r *Redis) spawn() (*process, error) {
 	if r.proc != nil && !r.proc.exited() {
 		return nil, errors.New("it was started at the same time by somebody else")
 	}
-	p, err := startProcess(r.dir, r.bin, r.argv)
+	ports := []int{r.port}
+	if r.withBus {
+		ports = append(ports, r.bus)
+	}
+	p, err := startProcess(r.tb, nil, r.dir, r.bin, r.argv, ports)
 	if err == nil {
 		r.proc = p
 	}

@@ -20,6 +20,9 @@ type SentinelConfig struct {
 	// that comes back after it was replaced takes writes for some 10 s. Without
 	// it the sentinels look more often, and the same takes about 2 s.
 	DefaultTimers bool
+	// DefaultTimeouts keeps down-after-milliseconds at 30 s and failover-timeout at
+	// 3 minutes. Otherwise they are 1 s and 3 s.
+	DefaultTimeouts bool
 	// Args are further arguments of the servers that hold data.
 	Args []string
 }
@@ -58,14 +61,14 @@ func StartSentinel(tb TB, cfg *SentinelConfig) *Sentinels {
 		r.ready = nil // whom it has to follow after a restart is for the sentinels to say
 	}
 	for range sentinelCount {
-		s.Sentinels = append(s.Sentinels, s.newSentinel(primary, !cfg.DefaultTimers))
+		s.Sentinels = append(s.Sentinels, s.newSentinel(primary, cfg))
 	}
 	startAll(tb, s.Sentinels)
 	s.WaitReady()
 	return s
 }
 
-func (s *Sentinels) newSentinel(primary *Redis, tuned bool) *Redis {
+func (s *Sentinels) newSentinel(primary *Redis, cfg *SentinelConfig) *Redis {
 	s.tb.Helper()
 	r := &Redis{tb: s.tb, bin: command(s.tb, redisProgram)}
 	r.prepare = func() ([]string, error) {
@@ -75,14 +78,16 @@ func (s *Sentinels) newSentinel(primary *Redis, tuned bool) *Redis {
 		if primary.password != "" {
 			fmt.Fprintf(&b, "sentinel auth-pass %s %q\n", s.MasterName, primary.password)
 		}
-		// Twice the failover timeout must pass before a failed failover is tried again.
-		fmt.Fprintf(&b, "sentinel down-after-milliseconds %s 1000\n", s.MasterName)
-		fmt.Fprintf(&b, "sentinel failover-timeout %s 3000\n", s.MasterName)
+		if !cfg.DefaultTimeouts {
+			// Twice the failover timeout must pass before a failed failover is tried again.
+			fmt.Fprintf(&b, "sentinel down-after-milliseconds %s 1000\n", s.MasterName)
+			fmt.Fprintf(&b, "sentinel failover-timeout %s 3000\n", s.MasterName)
+		}
 		fmt.Fprintf(&b, "sentinel parallel-syncs %s 1\n", s.MasterName)
 		file := filepath.Join(r.dir, "sentinel.conf")
 		return []string{file, "--sentinel"}, os.WriteFile(file, []byte(b.String()), 0o600)
 	}
-	if tuned {
+	if !cfg.DefaultTimers {
 		r.ready = func(ctx context.Context) error {
 			// The periods are no part of what a sentinel remembers over a restart.
 			_, err := r.ask(ctx, "SENTINEL", "DEBUG",

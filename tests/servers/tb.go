@@ -21,6 +21,13 @@ type TB interface {
 	Skipf(format string, args ...any)
 }
 
+// Launcher is an optional interface of a [TB].
+type Launcher interface {
+	// PrepareServer may change a server's command before each start. ports are
+	// those that the server listens on, the client port first.
+	PrepareServer(cmd *exec.Cmd, ports []int) error
+}
+
 // installHint says how to get servers that are missing.
 const installHint = "install it with scripts/install-servers.sh"
 
@@ -56,8 +63,9 @@ const (
 	// askPatience is how long a server may take to answer one of our questions
 	// before it counts as silent.
 	askPatience = 2 * time.Second
-	// pollPause is the pause between two looks at a condition.
-	pollPause = 5 * time.Millisecond
+	// The interval between polls grows from pollPause to maxPollPause.
+	pollPause    = 5 * time.Millisecond
+	maxPollPause = 250 * time.Millisecond
 )
 
 // errHopeless marks what no further waiting can mend.
@@ -69,15 +77,14 @@ var errHopeless = errors.New("servers: hopeless")
 func poll(patience time.Duration, cond func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	tick := time.NewTicker(pollPause)
-	defer tick.Stop()
+	start := time.Now()
 	for {
 		err := cond(ctx)
 		if err == nil || errors.Is(err, errHopeless) {
 			return err
 		}
 		select {
-		case <-tick.C:
+		case <-time.After(min(pollPause+time.Since(start)/20, maxPollPause)):
 		case <-ctx.Done():
 			return fmt.Errorf("after %v: %w", patience, err)
 		}

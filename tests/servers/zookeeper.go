@@ -149,9 +149,6 @@ func (z *ZooKeeper) serving(ctx context.Context) error {
 // SecureAddr returns the server's address for TLS clients.
 func (z *ZooKeeper) SecureAddr() string { return address(z.extraPorts[2]) }
 
-// Alive reports whether the process exists, paused or not.
-func (z *ZooKeeper) Alive() bool { return !z.current().exited() }
-
 // Wipe kills the server and deletes its data.
 func (z *ZooKeeper) Wipe() {
 	z.tb.Helper()
