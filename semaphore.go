@@ -102,11 +102,16 @@ const (
 //
 // To have fewer permits for a while, acquire some of them and keep them.
 func (s *Semaphore) Resize(ctx context.Context, ttl time.Duration) (*Lock, error) {
+	var mismatch error
 	for pause := firstResizePause; ; pause = min(2*pause, longestResizePause) {
 		l, err := s.m.Acquire(ctx, s.name, ttl, &AcquireOptions{Limit: s.capacity, Resize: true})
 		if _, ok := errors.AsType[*LimitError](err); !ok {
+			if mismatch != nil && ctx.Err() != nil && errors.Is(err, ctx.Err()) {
+				err = fmt.Errorf("%w; %w", err, mismatch)
+			}
 			return l, err
 		}
+		mismatch = err
 		sleep(ctx, ctx, jitter(pause))
 		if ctx.Err() != nil {
 			return nil, fmt.Errorf("%w; %w", ctxErr(ctx), err)

@@ -266,3 +266,29 @@ func TestSemaphoreResizeInUse(t *testing.T) {
 		wantInvalid(t, err, "AcquireOptions.Resize", "NoWait")
 	})
 }
+
+func TestResizeCancelledDuringRetryNamesTheLimit(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		store := memlock.NewStore()
+		if _, err := open(t, store, nil).sem(t, 1).Acquire(t.Context(), time.Minute); err != nil {
+			t.Fatal(err)
+		}
+		requests := 0
+		slow := openVia(t, store, nil, func(b driver.Backend) driver.Backend {
+			return drivertest.Intercept(b, drivertest.Hooks{
+				Acquire: func(ctx context.Context, req driver.Request) (driver.Lease, error) {
+					if requests++; requests > 1 {
+						<-ctx.Done()
+					}
+					return b.Acquire(ctx, req)
+				},
+			})
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, err := slow.sem(t, 4).Resize(ctx, time.Minute)
+		if limit, ok := errors.AsType[*dlm.LimitError](err); !ok || limit.Have != 1 || !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("got %v, want a timeout that names limit 1", err)
+		}
+	})
+}
