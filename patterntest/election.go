@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -67,12 +69,36 @@ func (p *poll) node(index int, ttl time.Duration, elected chan won, hold chan st
 	if err := e.Start(p.s.ctx, &dlm.ElectionCallbacks{OnElected: n.lead, OnLost: n.lose}); err != nil {
 		p.s.Fatal(err)
 	}
-	p.s.Cleanup(func() {
-		if err := e.Stop(context.Background()); err != nil {
-			p.s.Errorf("node %d: %v", index, err)
-		}
-	})
+	p.s.Cleanup(n.stop)
 	return n
+}
+
+// stop stops a node that may be waiting. If the store is slow, Stop leaves the
+// withdrawal to the background, which must then remove the ticket.
+func (n *node) stop() {
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	defer cancel()
+	err := n.Stop(ctx)
+	if errors.Is(err, dlm.ErrIndeterminate) {
+		err = n.awaitWithdrawal(ctx)
+	}
+	if err != nil {
+		n.poll.s.Errorf("node %d: %v", n.index, err)
+	}
+}
+
+func (n *node) awaitWithdrawal(ctx context.Context) error {
+	ours := func(owner string) bool { return strings.HasPrefix(owner, n.NodeID()+"/") }
+	for ; ; time.Sleep(50 * time.Millisecond) {
+		info, err := n.client.GetLock(ctx, electionKey)
+		if err != nil {
+			return fmt.Errorf("waiting for the withdrawal: %w", err)
+		}
+		if !slices.ContainsFunc(info.Waiters, func(w dlm.WaiterInfo) bool { return ours(w.Owner) }) &&
+			!slices.ContainsFunc(info.Holders, func(h dlm.HolderInfo) bool { return ours(h.Owner) }) {
+			return nil
+		}
+	}
 }
 
 func (n *node) lead(ctx context.Context, term int64) {
@@ -212,11 +238,8 @@ func leadAfterWork(s *stage) {
 		if leader := next(s, "the next leader", elected); leader.node != b && other.Properties().FairQueue {
 			s.Error("the node that gave up leads again")
 		}
-		for _, n := range []*node{a, b} {
-			if err := n.Stop(s.ctx); err != nil {
-				s.Error(err)
-			}
-		}
+		a.stop()
+		b.stop()
 	}
 }
 
@@ -244,9 +267,7 @@ func leadAfterLoss(s *stage) {
 		s.Errorf("OnLost for term %d, want %d", term, leader.term)
 	}
 	next(s, "the next leader", elected)
-	if err := a.Stop(s.ctx); err != nil {
-		s.Error(err)
-	}
+	a.stop()
 	for {
 		select {
 		case term := <-a.lost:

@@ -13,6 +13,7 @@ import (
 	"github.com/go-dlm/dlm/internal/daemon/daemontest"
 	"github.com/go-dlm/dlm/internal/daemon/server"
 	"github.com/go-dlm/dlm/patterntest"
+	"github.com/go-dlm/dlm/tests/rig"
 )
 
 // freezableConn withholds responses while the mutex is locked. It costs less
@@ -27,20 +28,6 @@ func (c freezableConn) Read(p []byte) (int, error) {
 	c.frozen.RLock()
 	defer c.frozen.RUnlock()
 	return n, err
-}
-
-// HTTP/2 is slow under the race detector. With more cases at once, the busy ones
-// would starve those that measure a TTL.
-var (
-	caseSlots    = make(chan struct{}, 6)
-	runningCases sync.Map
-)
-
-func takeCaseSlot(tb testing.TB) {
-	if _, repeated := runningCases.LoadOrStore(tb, true); !repeated {
-		caseSlots <- struct{}{}
-		tb.Cleanup(func() { <-caseSlots })
-	}
 }
 
 // harness connects clients over TCP to a new server.
@@ -66,8 +53,11 @@ func harness(tb testing.TB) *drivertest.Harness {
 }
 
 func TestConformance(t *testing.T) {
+	// HTTP/2 is slow under the race detector. With more cases at once, the busy ones
+	// would starve those that measure a TTL.
+	admit := rig.LimitCases(6)
 	drivertest.Run(t, func(t *testing.T) *drivertest.Harness {
-		takeCaseSlot(t)
+		admit(t)
 		return harness(t)
 	})
 }

@@ -66,3 +66,16 @@ func Operations(t *testing.T, seeds uint64, open func(*testing.T) *drivertest.Ha
 		})
 	}
 }
+
+// LimitCases returns a function that blocks a test until fewer than n admitted
+// tests are running. A test may call it more than once.
+func LimitCases(n int) (admit func(testing.TB)) {
+	slots := make(chan struct{}, n)
+	var admitted sync.Map
+	return func(tb testing.TB) {
+		if _, repeated := admitted.LoadOrStore(tb, true); !repeated {
+			slots <- struct{}{}
+			tb.Cleanup(func() { <-slots })
+		}
+	}
+}
