@@ -12,7 +12,7 @@ import (
 const (
 	growthFactor = 10
 	// growthTTL is long, so that renewals do not disturb the samples.
-	growthTTL     = 5 * time.Minute
+	growthTTL     = time.Minute
 	growthSamples = 101
 	listPageSize  = 100
 )
