@@ -148,9 +148,17 @@ func killWorkers(t *testing.T, j job, promised time.Duration) {
 	d := runTime(t)
 	c := &crew{t: t, job: j, now: make([]*process, processes)}
 	defer c.end()
-	for i := range processes {
+	// On a slow machine, short holds may never fill the semaphore. So the first
+	// process fills it, and is killed with all permits.
+	c.job.MinHold = time.Hour
+	c.start(0)
+	servers.Until(t, "the semaphore is full", func() bool { return c.granted.Load() >= permits })
+	c.job = j
+	for i := 1; i < processes; i++ {
 		c.start(i)
 	}
+	c.kill(0)
+	c.start(0)
 	c.goesOn()
 	for end := time.Now().Add(d); time.Now().Before(end); c.goesOn() {
 		for _, i := range third() {

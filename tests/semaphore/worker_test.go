@@ -34,6 +34,7 @@ type job struct {
 	Store, Addr string
 	Workers     int
 	TTL         time.Duration
+	MinHold     time.Duration
 }
 
 // The times after which the dead are forgotten, chosen so that it happens several times in a run.
@@ -132,7 +133,7 @@ func work(text string) int {
 	for i := range j.Workers {
 		wg.Go(func() {
 			for ctx.Err() == nil {
-				if err := turn(ctx, out, sem, i, j.TTL); err != nil && ctx.Err() == nil {
+				if err := turn(ctx, out, sem, i, j.TTL, j.MinHold); err != nil && ctx.Err() == nil {
 					out.fault(i, err)
 					return
 				}
@@ -148,7 +149,7 @@ func work(text string) int {
 }
 
 // turn takes a permit, keeps it for a while and releases it.
-func turn(ctx context.Context, out *reporter, sem *dlm.Semaphore, worker int, ttl time.Duration) error {
+func turn(ctx context.Context, out *reporter, sem *dlm.Semaphore, worker int, ttl, minHold time.Duration) error {
 	asked := now()
 	l, err := sem.Acquire(ctx, ttl)
 	if err != nil {
@@ -162,7 +163,7 @@ func turn(ctx context.Context, out *reporter, sem *dlm.Semaphore, worker int, tt
 	if rand.IntN(50) == 0 {
 		d = ttl * 3 / 2
 	}
-	over := time.NewTimer(d)
+	over := time.NewTimer(max(d, minHold))
 	defer over.Stop()
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
