@@ -42,6 +42,14 @@ func (m *Member[D, T]) MayMoveTo(s *Session[D, T]) {
 	}
 }
 
+// CancelMove records that the ticket has not moved to s, and cannot any more.
+func (m *Member[D, T]) CancelMove(s *Session[D, T]) {
+	if i := slices.Index(m.targets, s); i >= 0 {
+		m.targets = slices.Delete(m.targets, i, i+1)
+		delete(s.members, m)
+	}
+}
+
 // Moving reports whether the ticket may have left its confirmed session.
 func (m *Member[D, T]) Moving() bool { return len(m.targets) > 0 }
 
@@ -50,14 +58,16 @@ func (m *Member[D, T]) Lasts(ttl time.Duration) bool {
 	return m.session.Lasts(ttl) && !slices.ContainsFunc(m.targets, func(s *Session[D, T]) bool { return !s.Lasts(ttl) })
 }
 
-// Term returns the shortest TTL and the greatest age among the candidates. The
+// Term returns the TTL and the age of the candidate that expires first. The
 // ticket must have a session.
 func (m *Member[D, T]) Term(at time.Time) (ttl, age time.Duration) {
-	ttl, age = m.session.TTL, m.session.Age(at)
+	first := m.session
 	for _, s := range m.targets {
-		ttl, age = min(ttl, s.TTL), max(age, s.Age(at))
+		if s.Remaining(at) < first.Remaining(at) {
+			first = s
+		}
 	}
-	return ttl, age
+	return first.TTL, first.Age(at)
 }
 
 // Pending records a ticket's guarded requests that had no response and may

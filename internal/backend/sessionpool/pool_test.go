@@ -198,8 +198,8 @@ func TestUncertainMove(t *testing.T) {
 		m.MayMoveTo(to)
 		f.sleep(5 * minIdle)
 		f.wantDestroyed()
-		if got, age := m.Term(time.Now()); got != ttl || age != from.Age(time.Now()) || m.Lasts(time.Hour) || !m.Lasts(ttl) {
-			t.Errorf("TTL %v and age %v, want the worse of each", got, age)
+		if got, age := m.Term(time.Now()); got != ttl || age != to.Age(time.Now()) || m.Lasts(time.Hour) || !m.Lasts(ttl) {
+			t.Errorf("TTL %v and age %v, want those of the session that expires first", got, age)
 		}
 		if f.End(to); len(f.lost) != 1 || m.Lasts(0) || !m.Moving() {
 			t.Error("the ticket is relied on after its target has ended")

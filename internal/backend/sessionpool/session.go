@@ -71,6 +71,9 @@ func (s *Session[D, T]) Age(at time.Time) time.Duration {
 	return max(at.Sub(s.renewed), at.Round(0).Sub(s.renewed.Round(0)), 0)
 }
 
+// Remaining returns how long the session is sure to last from a given time.
+func (s *Session[D, T]) Remaining(at time.Time) time.Duration { return s.TTL - s.Age(at) }
+
 // Lasts reports whether the session suits a lock with this TTL: its own TTL is
 // no shorter, and more than half of it is left. It is false for a nil session.
 func (s *Session[D, T]) Lasts(ttl time.Duration) bool {
