@@ -4,6 +4,8 @@ import (
 	"context"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/go-dlm/dlm/internal/backend/doctor"
 )
 
 // EnableTokenRefresh lets a client with a user name and password replace an
@@ -42,7 +44,7 @@ const tokenRefreshFix = "call etcdlock.EnableTokenRefresh on the new client, or 
 // tokenRefreshWarning describes the risk that EnableTokenRefresh removes, or
 // returns "" if there is none with this server version.
 func (b *Backend) tokenRefreshWarning(version string) string {
-	if version == "" || !older(version, "3.5") || b.client.Username == "" || refreshesToken(b.client) {
+	if version == "" || !doctor.Older(version, "3.5") || b.client.Username == "" || refreshesToken(b.client) {
 		return ""
 	}
 	return "etcd " + version + " may refuse to replace an expired authentication token"

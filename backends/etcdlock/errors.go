@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -13,7 +14,10 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
+
+const pkg storeerr.Package = "etcdlock"
 
 // Problem is what is wrong with a server, or with how it is reached.
 type Problem string
@@ -56,169 +60,134 @@ type ServerError struct {
 	Err error
 }
 
-func (e *ServerError) Error() string {
-	s := "etcdlock: " + string(e.Problem)
-	if e.Detail != "" {
-		s += ": " + e.Detail
-	}
-	if e.Err != nil {
-		s += ": " + e.Err.Error()
-	}
-	return s
-}
+func (e *ServerError) Error() string { return pkg.Message(string(e.Problem), e.Detail, e.Err) }
 
 // Unwrap returns what the client or the server said.
 func (e *ServerError) Unwrap() error { return e.Err }
 
-// problem makes a ServerError that repeating the call does not mend.
+// problem returns a ServerError that a retry would repeat.
 func problem(p Problem, err error, format string, args ...any) error {
-	return fmt.Errorf("%w: %w", driver.ErrInvalid, &ServerError{Problem: p, Detail: fmt.Sprintf(format, args...), Err: err})
+	return storeerr.Invalid(&ServerError{Problem: p, Detail: fmt.Sprintf(format, args...), Err: err})
 }
 
-// passing makes a ServerError that may pass by itself.
-func passing(p Problem, err error) error {
-	return fmt.Errorf("%w: %w", driver.ErrNotApplied, &ServerError{Problem: p, Err: err})
+func hasProblem(err error, p Problem) bool {
+	e, ok := errors.AsType[*ServerError](err)
+	return ok && e.Problem == p
 }
 
-// refusals are what servers say before they do anything, and what stands behind
-// it. An empty problem means that the call may succeed when it is repeated.
-// Nothing is in here that can also be said of a request which went into the log,
-// such as that it timed out.
+// refusals are the errors of requests that the server did not apply. ErrNoSpace is
+// an exception, which the callers that write tickets handle.
 var refusals = []struct {
-	says  error
-	mends bool // by itself
-	is    Problem
+	err     error
+	mark    func(error) error
+	problem Problem // optional
 }{
-	{rpctypes.ErrAuthFailed, false, ProblemAuth},
-	{rpctypes.ErrUserEmpty, false, ProblemAuth},
-	{rpctypes.ErrUserNotFound, false, ProblemAuth},
-	{rpctypes.ErrAuthNotEnabled, false, ProblemAuth},
-	{rpctypes.ErrPermissionDenied, false, ProblemPermission},
-	{rpctypes.ErrInvalidAuthToken, true, ProblemAuth},
-	{rpctypes.ErrAuthOldRevision, true, ProblemAuth},
-	{rpctypes.ErrNoSpace, true, ProblemNoSpace},
-	{rpctypes.ErrTooManyRequests, true, ProblemBusy},
-	{rpctypes.ErrCorrupt, false, ProblemCorrupt},
-	{rpctypes.ErrGRPCNotSupportedForLearner, true, ""},
-	{rpctypes.ErrLeaseNotFound, true, ""},
-	{rpctypes.ErrLeaseTTLTooLarge, false, ""},
-	{rpctypes.ErrRequestTooLarge, false, ""},
-	{rpctypes.ErrTooManyOps, false, ""},
+	{rpctypes.ErrAuthFailed, storeerr.Invalid, ProblemAuth},
+	{rpctypes.ErrUserEmpty, storeerr.Invalid, ProblemAuth},
+	{rpctypes.ErrUserNotFound, storeerr.Invalid, ProblemAuth},
+	{rpctypes.ErrAuthNotEnabled, storeerr.Invalid, ProblemAuth},
+	{rpctypes.ErrPermissionDenied, storeerr.Invalid, ProblemPermission},
+	{rpctypes.ErrInvalidAuthToken, storeerr.NotApplied, ProblemAuth},
+	{rpctypes.ErrAuthOldRevision, storeerr.NotApplied, ProblemAuth},
+	{rpctypes.ErrNoSpace, storeerr.NotApplied, ProblemNoSpace},
+	{rpctypes.ErrTooManyRequests, storeerr.NotApplied, ProblemBusy},
+	{rpctypes.ErrCorrupt, storeerr.Invalid, ProblemCorrupt},
+	{rpctypes.ErrGRPCNotSupportedForLearner, storeerr.NotApplied, ""},
+	{rpctypes.ErrLeaseNotFound, storeerr.NotApplied, ""},
+	{rpctypes.ErrLeaseTTLTooLarge, storeerr.Invalid, ""},
+	{rpctypes.ErrRequestTooLarge, storeerr.Invalid, ""},
+	{rpctypes.ErrTooManyOps, storeerr.Invalid, ""},
 }
 
-// says tells whether an error is what the server says with another.
-func says(err, what error) bool {
-	return errors.Is(err, what) || strings.Contains(err.Error(), rpctypes.ErrorDesc(what))
+// mentions reports whether an error's text contains any of the parts.
+func mentions(err error, parts ...string) bool {
+	return err != nil && slices.ContainsFunc(parts, func(part string) bool { return strings.Contains(err.Error(), part) })
 }
 
-// tooMany says whether a server has refused a transaction for the number of its operations,
-// of which it can be told to allow fewer than by default.
-func tooMany(err error) bool { return err != nil && says(err, rpctypes.ErrTooManyOps) }
+// matches compares by text, because server errors arrive in several types.
+func matches(err error, serverErrors ...error) bool {
+	return err != nil && slices.ContainsFunc(serverErrors, func(e error) bool { return mentions(err, rpctypes.ErrorDesc(e)) })
+}
 
-// classify says of a failed call whether it certainly had no effect, and of what
-// kind the failure is. place is the range that it was about.
-func classify(ctx context.Context, err error, place string) error {
-	if err == nil {
-		return nil
-	}
-	if errors.Is(err, driver.ErrNotApplied) || errors.Is(err, driver.ErrInvalid) || errors.Is(err, driver.ErrClosed) {
+func tooManyOps(err error) bool { return matches(err, rpctypes.ErrTooManyOps) }
+func leaseGone(err error) bool  { return matches(err, rpctypes.ErrLeaseNotFound) }
+
+// classify marks a failure that had no effect, and names the server's problem.
+func (b *Backend) classify(ctx context.Context, err error) error {
+	if err == nil || storeerr.HadNoEffect(err) {
 		return err
 	}
 	if end := ctx.Err(); end != nil {
 		return fmt.Errorf("etcdlock: no response: %w", end)
 	}
-	// The server may notice the end of the context before we do.
-	if end := serverEnded(ctx, err); end != nil {
+	if end := endedAtServer(ctx, err); end != nil {
 		return fmt.Errorf("etcdlock: %w: %w", end, err)
 	}
+	plain := fmt.Errorf("etcdlock: %w", err)
 	for _, r := range refusals {
-		if !says(err, r.says) {
-			continue
-		}
 		switch {
-		case r.is == "" && r.mends:
-			return fmt.Errorf("%w: etcdlock: %w", driver.ErrNotApplied, err)
-		case r.is == "":
-			return fmt.Errorf("%w: etcdlock: %w", driver.ErrInvalid, err)
-		case r.mends:
-			return passing(r.is, err)
-		case r.is == ProblemPermission:
-			return problem(r.is, err, "the user needs readwrite permission on prefix %q", place)
+		case !matches(err, r.err):
+		case r.problem == "":
+			return r.mark(plain)
+		case r.problem == ProblemPermission:
+			return problem(r.problem, err, "the user needs readwrite permission on prefix %q", b.opts.Prefix)
+		default:
+			return r.mark(&ServerError{Problem: r.problem, Err: err})
 		}
-		return problem(r.is, err, "")
-	}
-	text := err.Error()
-	has := func(parts ...string) bool {
-		for _, p := range parts {
-			if strings.Contains(text, p) {
-				return true
-			}
-		}
-		return false
 	}
 	switch {
-	case errors.Is(err, clientv3.ErrNoAvailableEndpoints):
-		return fmt.Errorf("%w: etcdlock: %w", driver.ErrNotApplied, err)
-	case has("authentication handshake failed", "x509:", "first record does not look like a TLS handshake"):
+	case mentions(err, "authentication handshake failed", "x509:", "first record does not look like a TLS handshake"):
 		return problem(ProblemTLS, err, "")
-	case has("error reading server preface") && has("frame", "HTTP/1"), status.Code(err) == codes.Unimplemented:
+	case mentions(err, "error reading server preface") && mentions(err, "frame", "HTTP/1"), status.Code(err) == codes.Unimplemented:
 		return problem(ProblemNotEtcd, err, "")
-	case has("Error while dialing", "error reading server preface"):
-		// There was no connection to send it on.
-		return fmt.Errorf("%w: etcdlock: %w", driver.ErrNotApplied, err)
+	case mentions(err, "Error while dialing", "error reading server preface"), errors.Is(err, clientv3.ErrNoAvailableEndpoints):
+		return storeerr.NotApplied(plain) // there was no connection
 	}
-	return fmt.Errorf("etcdlock: %w", err)
+	return plain
 }
 
-// classifyFirst is classify for a question that changes nothing, to a server of
-// which nothing is known yet. From one that was etcd before, an answer that is none
-// of etcd comes from something on the way, such as a proxy that has lost patience,
-// and the request may have been carried out.
-func classifyFirst(ctx context.Context, err error, place string) error {
-	classified := classify(ctx, err, place)
-	if err == nil || certain(classified) {
-		return classified
-	}
-	for _, says := range []string{"unexpected HTTP status", "unexpected content-type"} {
-		if strings.Contains(err.Error(), says) {
-			return problem(ProblemNotEtcd, err, "")
-		}
+// classifyFirst is classify for the first read from a server. Later, a response
+// that is not gRPC comes from a proxy on the way, and the outcome is unknown.
+func (b *Backend) classifyFirst(ctx context.Context, err error) error {
+	classified := b.classify(ctx, err)
+	if !storeerr.HadNoEffect(classified) && mentions(err, "unexpected HTTP status", "unexpected content-type") {
+		return problem(ProblemNotEtcd, err, "")
 	}
 	return classified
 }
 
-// drift is how much earlier than a context's deadline a server may take it to
-// be over, because its clock does not run exactly as ours.
-const drift = 10 * time.Millisecond
+// deadlineDrift is how much earlier than the client a server may see a deadline pass.
+const deadlineDrift = 10 * time.Millisecond
 
-// serverEnded returns the error of a context that ended the call at the server.
-// A server knows the deadline of a request. When that is over before it has an
-// answer it may say just that the request timed out, as it does after a time-out
-// of its own, and its words may come before our context's timer has run.
-func serverEnded(ctx context.Context, err error) error {
+// endedAtServer returns the context's error if the server noticed its end first.
+// The server may report that as an ordinary timeout.
+func endedAtServer(ctx context.Context, err error) error {
 	for _, end := range []error{context.DeadlineExceeded, context.Canceled} {
 		if errors.Is(err, end) || strings.HasSuffix(err.Error(), end.Error()) {
 			return end
 		}
 	}
-	deadline, ok := ctx.Deadline()
-	if !ok || time.Until(deadline) > drift {
-		return nil
-	}
-	// What it says of the reason, if it has one, comes after these words.
-	if says(err, rpctypes.ErrTimeout) {
+	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) <= deadlineDrift && matches(err, rpctypes.ErrTimeout) {
 		return context.DeadlineExceeded
 	}
 	return nil
 }
 
-// certain says whether a call that failed had no effect.
-func certain(err error) bool {
-	return errors.Is(err, driver.ErrNotApplied) || errors.Is(err, driver.ErrInvalid) || errors.Is(err, driver.ErrClosed)
+// unconfirmed reports an unknown outcome for a call whose ticket exists, so that
+// the manager repeats or withdraws the request.
+func unconfirmed(ctx context.Context, err error) error {
+	switch {
+	case ctx.Err() != nil:
+		return fmt.Errorf("etcdlock: no response: %w", ctx.Err())
+	case storeerr.HadNoEffect(err):
+		return fmt.Errorf("etcdlock: the ticket exists, but the grant is not confirmed: %v", err)
+	}
+	return err
 }
 
-// is says whether err is a ServerError of this problem.
-func is(err error, p Problem) bool {
-	e, ok := errors.AsType[*ServerError](err)
-	return ok && e.Problem == p
+func lostError(lease driver.Lease, taken bool) error {
+	if taken {
+		return storeerr.Lost(lease, driver.ReasonTaken)
+	}
+	return storeerr.Lost(lease, driver.ReasonGone)
 }

@@ -9,6 +9,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
 // late is a context whose deadline has come, but whose timer has not run yet.
@@ -38,14 +40,14 @@ func TestTimedOutAtTheServer(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			err := classify(tt.ctx, tt.err, "/dlm/")
+			err := new(Backend).classify(tt.ctx, tt.err)
 			if got := errors.Is(err, context.DeadlineExceeded); got != tt.expired {
 				t.Errorf("classify = %v, matches DeadlineExceeded: %v, want %v", err, got, tt.expired)
 			}
 			if !errors.Is(err, tt.err) {
 				t.Errorf("classify = %v, want it to wrap %v", err, tt.err)
 			}
-			if certain(err) {
+			if storeerr.HadNoEffect(err) {
 				t.Errorf("classify = %v says that the call had no effect, which a time-out does not show", err)
 			}
 		})
@@ -61,14 +63,14 @@ func TestAnswerOfAProxy(t *testing.T) {
 		`unexpected HTTP status code received from server: 502 (Bad Gateway); transport: received unexpected content-type "text/html"`,
 	} {
 		err := status.Error(codes.Unavailable, text)
-		if got := classify(t.Context(), err, "/dlm/"); certain(got) {
+		if got := new(Backend).classify(t.Context(), err); storeerr.HadNoEffect(got) {
 			t.Errorf("classify = %v, though the request may have been carried out", got)
 		}
-		if got := classifyFirst(t.Context(), err, "/dlm/"); !is(got, ProblemNotEtcd) {
+		if got := new(Backend).classifyFirst(t.Context(), err); !hasProblem(got, ProblemNotEtcd) {
 			t.Errorf("classifyFirst = %v, want a problem %q", got, ProblemNotEtcd)
 		}
 	}
-	if err := classifyFirst(t.Context(), nil, "/dlm/"); err != nil {
+	if err := new(Backend).classifyFirst(t.Context(), nil); err != nil {
 		t.Errorf("classifyFirst without an error = %v", err)
 	}
 }

@@ -2,236 +2,138 @@ package etcdlock
 
 import (
 	"context"
-	"fmt"
+	"errors"
+	"slices"
+	"sync"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
+	"github.com/go-dlm/dlm/internal/backend/tickets"
 )
 
-const (
-	// maxReads and maxMoves bound what is put into one transaction. A server
-	// allows 128 operations, those of nested transactions counted along their
-	// path.
-	maxReads = 100
-	maxMoves = 60
-)
+// renewal is the state of one grant during Extend.
+type renewal struct {
+	*driver.Renewal
+	e *entry // nil unless the ticket is believed to hold the lock
+}
 
-// errOvertaken says that a renewal has to be repeated.
-var errOvertaken = fmt.Errorf("%w: etcdlock: a concurrent call changed the lock", driver.ErrNotApplied)
-
-// Extend implements [driver.Backend]. The leases are renewed by a stream of
-// their own; what has to be asked is whether the keys are still there.
+// Extend implements [driver.Backend]. Leases are renewed in the background, so it
+// verifies that the tickets exist, and moves those whose lease is too short or too old.
 func (b *Backend) Extend(ctx context.Context, batch []driver.Renewal) {
-	if err := b.enter(ctx); err != nil {
-		fail(batch, err)
+	start, err := time.Now(), b.ready(ctx)
+	if storeerr.FailAll(batch, err); err != nil {
 		return
 	}
-	for start := time.Now(); len(batch) > 0; {
-		n := min(len(batch), maxReads)
-		b.extend(ctx, batch[:n], start)
-		for i := range n {
-			batch[i].Err = b.diagnose(batch[i].Err)
+	for chunk := range slices.Chunk(batch, maxReads) {
+		renewals, hedgeDelay := make([]*renewal, len(chunk)), time.Second
+		for i := range chunk {
+			renewals[i] = &renewal{Renewal: &chunk[i]}
+			hedgeDelay = min(hedgeDelay, class(chunk[i].Lease.TTL)/12)
 		}
-		batch = batch[n:]
+		unknown := b.verifyGrants(ctx, renewals, hedgeDelay)
+		b.findGrants(ctx, unknown, hedgeDelay)
+		b.extendGrants(ctx, renewals, start)
 	}
 }
 
-func fail(batch []driver.Renewal, err error) {
-	for i := range batch {
-		batch[i].Err = err
-	}
-}
-
-// extend renews some grants, with one question for all.
-func (b *Backend) extend(ctx context.Context, batch []driver.Renewal, start time.Time) {
-	entries := make([]*entry, len(batch))
-	ops := make([]clientv3.Op, len(batch))
-	pause := time.Second
+// verifyGrants reads the tickets that have entries. It returns the renewals whose
+// tickets have none, or are gone.
+func (b *Backend) verifyGrants(ctx context.Context, renewals []*renewal, hedgeDelay time.Duration) (unknown []*renewal) {
+	var known []*renewal
+	var reads []clientv3.Op
 	b.mu.Lock()
-	now := time.Now()
-	for i := range batch {
-		l := &batch[i].Lease
-		batch[i].Err = nil
-		pause = min(pause, l.TTL/12)
-		e := b.entries[id{l.Key, l.Owner}]
-		if e == nil || e.rev != l.Token || !e.granted {
-			ops[i] = clientv3.OpGet(lockBase(b.opts.Prefix, l.Key), clientv3.WithRange(lockEnd(b.opts.Prefix, l.Key)), byCreation)
-			continue
-		}
-		entries[i] = e
-		ops[i] = clientv3.OpGet(e.name, clientv3.WithKeysOnly())
-		if len(e.drift) > 0 {
-			ops[i] = clientv3.OpGet(e.name) // with its lease
-		}
-		if e.session != nil && e.session.age(now) > e.session.ttl/10 {
-			b.renew(e.session)
+	for _, r := range renewals {
+		if e := b.entries[entryID{r.Lease.Key, r.Lease.Owner}]; e != nil && e.rev == r.Lease.Token && e.granted {
+			r.e, known, reads = e, append(known, r), append(reads, clientv3.OpGet(e.name))
+			e.lease.Session().RenewSoon()
+		} else {
+			unknown = append(unknown, r)
 		}
 	}
 	b.mu.Unlock()
-	resp, err := hedged(ctx, len(b.client.Endpoints()), pause, func(ctx context.Context) (*clientv3.TxnResponse, error) {
-		return b.client.Txn(ctx).Then(ops...).Commit()
-	}, nil)
-	if n := len(batch) / 2; n > 0 && tooMany(err) {
-		b.extend(ctx, batch[:n], start)
-		b.extend(ctx, batch[n:], start)
-		return
-	}
-	if err != nil {
-		fail(batch, classify(ctx, err, b.opts.Prefix))
-		return
-	}
-
-	var lost, moving []int
+	results, err := b.readEach(ctx, reads, hedgeDelay)
 	b.mu.Lock()
-	for i := range batch {
-		l := &batch[i].Lease
-		kvs := resp.Responses[i].GetResponseRange().Kvs
-		if entries[i] == nil {
-			if resp.Header.Revision < b.removed {
-				batch[i].Err = errOvertaken // the ticket may have been deleted since
-				continue
-			}
-			entries[i] = b.adopt(l, ticketsAmong(b.opts.Prefix, kvs))
-			if entries[i] == nil {
-				batch[i].Err = lostError(l, len(kvs) > 0)
-				continue
-			}
-		} else if len(kvs) == 0 || kvs[0].CreateRevision != l.Token {
-			lost = append(lost, i)
-			continue
-		}
-		e := entries[i]
-		if kvs[0].Lease != 0 {
-			b.seen(e, kvs[0])
-		}
-		switch {
-		case e.rev != l.Token:
-			lost = append(lost, i)
-		case !e.lasts(l.TTL):
-			e.ttl = l.TTL
-			moving = append(moving, i)
-		default:
-			l.TTL, l.Age = e.term(start)
+	defer b.mu.Unlock()
+	for i, r := range known {
+		if r.Err = err; err == nil && !b.verify(r.e, results[i].kvs(0)) {
+			b.drop(r.e)
+			r.e, r.Err, unknown = nil, lostError(r.Lease, false), append(unknown, r)
 		}
 	}
-	b.mu.Unlock()
-	b.explain(ctx, batch, entries, lost)
-	for len(moving) > 0 {
-		n := min(len(moving), maxMoves)
-		b.extendMoved(ctx, batch, entries, moving[:n], start)
-		moving = moving[n:]
+	return unknown
+}
+
+// findGrants looks for grants in their locks' queues. For a lost grant, the queue
+// shows whether somebody else has the lock.
+func (b *Backend) findGrants(ctx context.Context, renewals []*renewal, hedgeDelay time.Duration) {
+	var keys []string
+	var reads []clientv3.Op
+	for _, r := range renewals {
+		if key := r.Lease.Key; !slices.Contains(keys, key) {
+			keys, reads = append(keys, key), append(reads, b.queueOp(key))
+		}
+	}
+	results, err := b.readEach(ctx, reads, hedgeDelay)
+	queues := make([][]ticket, len(results))
+	for i, r := range results {
+		queues[i] = ticketsAmong(b.opts.Prefix, r.kvs(0))
+	}
+	for _, r := range renewals {
+		if i := slices.Index(keys, r.Lease.Key); err == nil {
+			r.Err = b.adoptGrant(r, queues[i], results[i].rev)
+		} else if r.Err == nil {
+			r.Err = err
+		}
 	}
 }
 
-// adopt makes an entry for a grant that this backend has not made, or does not
-// know to be granted. The mutex is held.
-func (b *Backend) adopt(l *driver.Lease, list []ticket) *entry {
-	for _, t := range list[:holders(list)] {
-		if t.owner != l.Owner || t.rev != l.Token || b.isDoomed(&t) {
-			continue
-		}
-		e := b.entries[id{l.Key, l.Owner}]
-		if e == nil || e.mode != t.mode || e.limit != t.limit {
-			if e != nil {
-				b.forget(e)
-			}
-			e = &entry{id: id{l.Key, l.Owner}, mode: t.mode, limit: t.limit, ttl: l.TTL, made: t.made}
-			b.entries[e.id] = e
-		}
-		b.find(e, &t)
-		e.granted = true
-		return e
+func (b *Backend) adoptGrant(r *renewal, list []ticket, readAt int64) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	i := findOwner(list[:tickets.Holders(list)], r.Lease.Owner, r.Lease.Token)
+	if i < 0 || r.Lease.Token == 0 || r.Err != nil {
+		return lostError(r.Lease, len(list) > 0)
 	}
+	if r.e = b.adopt(list[i], readAt); r.e == nil {
+		return errConflict
+	}
+	r.e.granted = true
 	return nil
 }
 
-// explain finds out whether somebody else has the locks that are gone.
-func (b *Backend) explain(ctx context.Context, batch []driver.Renewal, entries []*entry, lost []int) {
-	if len(lost) == 0 {
-		return
-	}
-	ops := make([]clientv3.Op, len(lost))
-	for n, i := range lost {
-		ops[n] = b.anybody(batch[i].Lease.Key)
-	}
-	resp, err := b.client.Txn(ctx).Then(ops...).Commit()
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for n, i := range lost {
-		l := &batch[i].Lease
-		batch[i].Err = lostError(l, err == nil && len(resp.Responses[n].GetResponseRange().Kvs) > 0)
-		if e := entries[i]; e.rev == l.Token {
-			b.forget(e)
-		}
-	}
-}
-
-// extendMoved puts grants on leases with a longer TTL, or on ones that are
-// renewed, in one step for each lease.
-func (b *Backend) extendMoved(ctx context.Context, batch []driver.Renewal, entries []*entry, moving []int, start time.Time) {
-	sessions := make(map[int64]*session)
-	var sent []int
-	var moves []move
-	for _, i := range moving {
-		b.mu.Lock()
-		from := entries[i].session
-		b.mu.Unlock()
-		want := max(class(batch[i].Lease.TTL), b.classOf(from))
-		s := sessions[want]
-		if s == nil {
-			var err error
-			if s, err = b.session(ctx, want); err != nil {
-				batch[i].Err = err
-				continue
-			}
-			sessions[want] = s
-		}
-		b.mu.Lock()
-		m, ok := b.newMove(entries[i], batch[i].Lease.Token, from, s)
-		age := s.age(start)
-		b.mu.Unlock()
-		if !ok {
-			batch[i].Err = errOvertaken
+// extendGrants completes the renewals. Moves run concurrently, so they are batched.
+func (b *Backend) extendGrants(ctx context.Context, renewals []*renewal, start time.Time) {
+	var moves sync.WaitGroup
+	for _, r := range renewals {
+		if r.Err = b.diagnose(r.Err); r.Err != nil || b.complete(r, start) == nil {
 			continue
 		}
-		batch[i].Lease.TTL, batch[i].Lease.Age = s.ttl, age
-		sent, moves = append(sent, i), append(moves, m)
+		moves.Go(func() {
+			r.Err = b.run(ctx, func() error {
+				if err := b.ensureLease(ctx, r.e, r.Lease.TTL); err != nil && !errors.Is(err, errConflict) {
+					return err
+				}
+				return b.complete(r, start)
+			})
+		})
 	}
-	if len(moves) > 0 {
-		b.moveAll(ctx, batch, sent, moves)
-	}
+	moves.Wait()
 }
 
-// moveAll carries out moves of some grants of a batch, in one step.
-func (b *Backend) moveAll(ctx context.Context, batch []driver.Renewal, sent []int, moves []move) {
-	ops := make([]clientv3.Op, len(moves))
-	for i, m := range moves {
-		ops[i] = clientv3.OpTxn(m.conds, m.then, m.otherwise())
+// complete fills in a renewal. It returns errConflict if the ticket must move first.
+func (b *Backend) complete(r *renewal, start time.Time) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if r.e.dropped {
+		return lostError(r.Lease, false)
 	}
-	resp, rev, err := b.txn(ctx, nil, ops, nil)
-	if n := len(moves) / 2; n > 0 && tooMany(err) {
-		b.moveAll(ctx, batch, sent[:n], moves[:n])
-		b.moveAll(ctx, batch, sent[n:], moves[n:])
-		return
+	if !r.e.lease.Lasts(r.Lease.TTL) {
+		r.e.ttl = r.Lease.TTL
+		return errConflict
 	}
-	if err != nil {
-		err = b.moveFailed(ctx, err, moves...)
-		for _, i := range sent {
-			batch[i].Err = err
-		}
-		return
-	}
-	for n, i := range sent {
-		l := &batch[i].Lease
-		switch done, there := b.moved(moves[n], resp.Responses[n].GetResponseTxn(), rev); {
-		case done:
-			batch[i].Err = nil
-		case there:
-			batch[i].Err = errOvertaken
-		default:
-			batch[i].Err = lostError(l, false)
-		}
-	}
+	r.Lease.TTL, r.Lease.Age = r.e.lease.Term(start)
+	return nil
 }

@@ -1,166 +1,165 @@
 package etcdlock
 
 import (
+	"cmp"
 	"context"
-	"strings"
+	"errors"
+	"slices"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
+	"github.com/go-dlm/dlm/internal/backend/tickets"
 )
 
 const (
 	defaultListLimit = 1000
-	// pageSize is how many keys are read at once.
-	pageSize = 1000
+	// maxPage bounds the keys in one response.
+	maxPage = 4000
+	// maxLeaseQueries bounds the concurrent TimeToLive requests of one call.
+	maxLeaseQueries = 16
 )
 
-// Inspect implements [driver.Inspector]. Held and Waiting compare the clock of
-// the machine that asked for the lock with that of this one, as etcd keeps no
-// times; nothing is decided by them. Remaining is in full seconds.
-func (b *Backend) Inspect(ctx context.Context, key string) (_ driver.KeyInfo, err error) {
-	defer func() { err = b.diagnose(err) }()
-	if err := b.enter(ctx); err != nil {
-		return driver.KeyInfo{}, err
-	}
-	base := lockBase(b.opts.Prefix, key)
-	resp, err := b.client.Get(ctx, base, clientv3.WithRange(lockEnd(b.opts.Prefix, key)), byCreation)
-	if err != nil {
-		return driver.KeyInfo{}, classify(ctx, err, base)
-	}
-	list, err := parseTickets(b.opts.Prefix, resp.Kvs)
-	if err != nil {
-		return driver.KeyInfo{}, err
-	}
-	info, leases := describe(key, list), holdersByLease{}
-	leases.add(info, list)
-	return info, b.fillRemaining(ctx, leases)
-}
-
-// describe describes a lock by its tickets, without Remaining.
-func describe(key string, list []ticket) driver.KeyInfo {
-	info := driver.KeyInfo{Key: key}
-	now := time.Now()
-	n := holders(list)
-	for i, t := range list {
-		info.Limit = list[0].limit
-		age := time.Duration(0)
-		if !t.made.IsZero() {
-			age = max(now.Sub(t.made), 0)
+// Inspect implements [driver.Inspector]. etcd keeps no times, so Held and Waiting
+// compare the owner's clock with the local one. Remaining is in whole seconds.
+func (b *Backend) Inspect(ctx context.Context, key string) (info driver.KeyInfo, err error) {
+	err = b.run(ctx, func() error {
+		resp, err := b.get(ctx, b.queueOp(key))
+		if err != nil {
+			return err
 		}
-		if i < n {
-			info.Holders = append(info.Holders, driver.HolderInfo{Owner: t.owner, Token: t.rev, Mode: t.mode, TTL: t.ttl, Held: age})
-		} else {
-			info.Waiters = append(info.Waiters, driver.WaiterInfo{Owner: t.owner, Mode: t.mode, Waiting: age})
+		list, err := parseTickets(b.opts.Prefix, resp.Kvs)
+		if err != nil {
+			return err
 		}
-	}
-	return info
+		leases := holdersByLease{}
+		info = leases.describe(key, list)
+		return b.fillRemaining(ctx, leases)
+	})
+	return info, err
 }
 
 // List implements [driver.Inspector].
-func (b *Backend) List(ctx context.Context, prefix, afterKey string, limit int) (_ []driver.KeyInfo, err error) {
-	defer func() { err = b.diagnose(err) }()
-	if err := b.enter(ctx); err != nil {
-		return nil, err
-	}
+func (b *Backend) List(ctx context.Context, prefix, afterKey string, limit int) (found []driver.KeyInfo, err error) {
 	if limit <= 0 {
 		limit = defaultListLimit
 	}
-	// What begins with NUL and is none of a lock comes before this.
-	from := b.opts.Prefix + escapedNUL
-	end := after(b.opts.Prefix + escape(prefix))
-	from = max(from, b.opts.Prefix+escape(prefix))
-	if afterKey != "" {
-		from = max(from, lockEnd(b.opts.Prefix, afterKey))
-	}
-	var found []driver.KeyInfo
-	var group []*mvccpb.KeyValue
-	key, leases := "", holdersByLease{}
-	flush := func() {
-		if key == "" {
-			return
-		}
-		list := ticketsAmong(b.opts.Prefix, group)
-		sortByCreation(list)
-		info := describe(key, list)
-		leases.add(info, list)
-		found = append(found, info)
-		key, group = "", nil
-	}
-	for from < end {
-		resp, err := b.client.Get(ctx, from, clientv3.WithRange(end), clientv3.WithLimit(pageSize))
+	// With an empty afterKey, this skips the guard keys.
+	start := max(b.opts.Prefix+escape(prefix), lockEnd(b.opts.Prefix, afterKey))
+	err = b.run(ctx, func() error {
+		queues, err := b.scan(ctx, start, after(b.opts.Prefix+escape(prefix)), limit)
 		if err != nil {
-			return nil, classify(ctx, err, b.opts.Prefix)
+			return err
 		}
-		for _, kv := range resp.Kvs {
-			t, ok := parseTicket(b.opts.Prefix, kv)
-			if !ok || !strings.HasPrefix(t.key, prefix) {
-				continue
+		leases := holdersByLease{}
+		for _, list := range queues {
+			slices.SortFunc(list, func(a, b ticket) int { return cmp.Compare(a.rev, b.rev) })
+			found = append(found, leases.describe(list[0].key, list))
+		}
+		return b.fillRemaining(ctx, leases)
+	})
+	return found, err
+}
+
+// scan returns the tickets of the first limit locks in a range. One key more than
+// the limit shows where the last lock ends; pages grow if locks have many tickets.
+func (b *Backend) scan(ctx context.Context, start, end string, limit int) (queues [][]ticket, _ error) {
+	for page := min(limit, maxPage-1) + 1; start < end; page = min(max(2*page, defaultListLimit), maxPage) {
+		resp, err := b.get(ctx, clientv3.OpGet(start, clientv3.WithRange(end), clientv3.WithLimit(int64(page))))
+		if err != nil {
+			return nil, err
+		}
+		for _, t := range ticketsAmong(b.opts.Prefix, resp.Kvs) {
+			switch last := len(queues) - 1; {
+			case last >= 0 && queues[last][0].key == t.key:
+				queues[last] = append(queues[last], t)
+			case len(queues) == limit:
+				return queues, nil
+			default:
+				queues = append(queues, []ticket{t})
 			}
-			if t.key != key {
-				flush()
-				if len(found) == limit {
-					return found, b.fillRemaining(ctx, leases)
-				}
-				key = t.key
-			}
-			group = append(group, kv)
 		}
 		if !resp.More || len(resp.Kvs) == 0 {
 			break
 		}
-		from = string(resp.Kvs[len(resp.Kvs)-1].Key) + "\x00"
+		start = string(resp.Kvs[len(resp.Kvs)-1].Key) + "\x00"
 	}
-	flush()
-	return found, b.fillRemaining(ctx, leases)
+	return queues, nil
 }
 
-// ForceRelease implements [driver.Forcer]. Many grants take several transactions, and
-// those who enter in between stay.
-func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) (_ []driver.HolderInfo, err error) {
-	defer func() { err = b.diagnose(err) }()
-	if err := b.enter(ctx); err != nil {
-		return nil, err
-	}
-	base := lockBase(b.opts.Prefix, key)
-	resp, err := b.client.Get(ctx, base, clientv3.WithRange(lockEnd(b.opts.Prefix, key)), byCreation)
-	if err != nil {
-		return nil, classify(ctx, err, base)
-	}
-	list := ticketsAmong(b.opts.Prefix, resp.Kvs)
-	info, leases := describe(key, list), holdersByLease{}
-	leases.add(info, list)
-	_ = b.fillRemaining(ctx, leases) // only for the report; it must not prevent the release
-	var held []driver.HolderInfo
-	var ops, rights []clientv3.Op
-	for i, h := range info.Holders {
-		if token == 0 || h.Token == token {
-			same := clientv3.Compare(clientv3.CreateRevision(list[i].name), "=", h.Token)
-			remove := clientv3.OpDelete(list[i].name)
-			held = append(held, h)
-			ops = append(ops, clientv3.OpTxn([]clientv3.Cmp{same}, []clientv3.Op{remove}, nil))
-			rights = append(rights, remove)
-		}
-	}
-	var removed []driver.HolderInfo
-	for n := maxMoves; len(ops) > 0; {
-		n = min(n, len(ops))
-		answer, _, err := b.txn(ctx, nil, ops[:n], rights[:n]) // see sharer.nested
-		if n > 1 && tooMany(err) {
-			n /= 2
-			continue
-		}
+// ForceRelease implements [driver.Forcer]. It removes the holders at the time of
+// the call, in several transactions if there are several. Their successors stay.
+func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) (removed []driver.HolderInfo, err error) {
+	err = b.run(ctx, func() error {
+		resp, err := b.get(ctx, b.queueOp(key))
 		if err != nil {
-			return removed, classify(ctx, err, base)
+			return err
 		}
-		for i, r := range answer.Responses {
-			if r.GetResponseTxn().Succeeded { // else it has gone by itself
-				removed = append(removed, held[i])
+		list := ticketsAmong(b.opts.Prefix, resp.Kvs)
+		list = slices.DeleteFunc(list[:tickets.Holders(list)], func(t ticket) bool { return token != 0 && t.rev != token })
+		leases := holdersByLease{}
+		holders := leases.describe(key, list).Holders
+		_ = b.fillRemaining(ctx, leases) // only for the report; it must not prevent the release
+		for i, one := range b.deleteEach(ctx, list) {
+			if one == nil {
+				removed = append(removed, holders[i])
+			} else if !errors.Is(one, driver.ErrLost) && (err == nil || storeerr.HadNoEffect(err)) {
+				err = one
 			}
 		}
-		held, ops, rights = held[n:], ops[n:], rights[n:]
+		return err
+	})
+	return removed, err
+}
+
+// deleteEach deletes tickets concurrently, so that the requests are batched.
+func (b *Backend) deleteEach(ctx context.Context, list []ticket) []error {
+	errs := make([]error, len(list))
+	var g errgroup.Group
+	g.SetLimit(maxBatch * maxBatchesInFlight)
+	for i, t := range list {
+		g.Go(func() error {
+			errs[i] = b.deleteTicket(ctx, t.key, t.name, t.rev)
+			return nil
+		})
 	}
-	return removed, nil
+	_ = g.Wait()
+	return errs
+}
+
+// holdersByLease groups the holders whose Remaining is still to be filled in.
+type holdersByLease map[clientv3.LeaseID][]*driver.HolderInfo
+
+// describe describes a lock and adds its holders.
+func (h holdersByLease) describe(key string, list []ticket) driver.KeyInfo {
+	now := time.Now()
+	info := tickets.Describe(key, list, func(t ticket) driver.HolderInfo {
+		return driver.HolderInfo{Owner: t.owner, Token: t.rev, TTL: t.ttl, Held: max(now.Sub(cmp.Or(t.made, now)), 0)}
+	})
+	for i := range info.Holders {
+		h[list[i].lease] = append(h[list[i].lease], &info.Holders[i])
+	}
+	return info
+}
+
+// fillRemaining sets Remaining, with one request per lease.
+func (b *Backend) fillRemaining(ctx context.Context, leases holdersByLease) error {
+	g, groupCtx := errgroup.WithContext(ctx)
+	g.SetLimit(maxLeaseQueries)
+	for id, holders := range leases {
+		g.Go(func() error {
+			resp, err := b.client.TimeToLive(groupCtx, id)
+			if err != nil {
+				return err
+			}
+			for _, h := range holders {
+				h.Remaining = time.Duration(max(resp.TTL, 0)) * time.Second
+			}
+			return nil
+		})
+	}
+	return b.classify(ctx, g.Wait())
 }

@@ -1,8 +1,6 @@
 package etcdlock
 
 import (
-	"bytes"
-	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -13,29 +11,24 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/tickets"
 )
 
-// A ticket, granted or waiting, is one key:
+// Each holder or waiter has one key, its ticket:
 //
-//	dlm/ KEY NUL LIMIT / MODE / SLOT
+//	PREFIX KEY NUL LIMIT / MODE / SLOT
 //
-// with the mode x or s, and a NUL within KEY doubled to NUL 0xFF, so that the
-// keys in etcd sort like those of the locks. All that decides who may hold a lock
-// is in the key and its create revision; and callers who agree have a range of
-// their own, so that one comparison finds those who do not.
+// The mode is x or s. A NUL in KEY is stored as NUL 0xFF, so names sort like lock
+// keys. Each limit has its own range, so comparisons can detect another limit.
 //
-// A slot is a random name of the backend and a number. It is used again when the
-// ticket that was there is gone, since until the history is compacted etcd walks
-// over all keys of a range that ever were, and one name counts once. So a name does
-// not say whose ticket it is, nor that it is the same as before: the owner in the value
-// does, or the create revision. What deletes or rewrites a ticket compares one of these.
+// A slot is the backend's random name and a number. Slots are reused, because a
+// range read visits every name since the last compaction. A name therefore does
+// not identify a ticket: every write compares the create revision.
 //
-// The value is text: the version of the format, the length of the owner, the owner,
-// the TTL in milliseconds, and the time at which it was made in milliseconds since
-// 1970, with spaces between.
+// The value has five fields, separated by spaces: format version, length of the
+// owner, owner, TTL in milliseconds, and Unix time of creation in milliseconds.
 //
-// What begins with the prefix and NUL s / belongs to a lease of a backend, and
-// tells by its end that the lease has ended.
+// Each lease has a guard key: PREFIX NUL s / LEASE.
 
 const (
 	formatVersion  = "2"
@@ -72,58 +65,41 @@ func after(base string) string { return clientv3.GetPrefixRangeEnd(base) }
 
 // ticket is one key of a lock.
 type ticket struct {
+	tickets.Kind
 	name  string
 	key   string
-	mode  driver.Mode
-	limit int
 	rev   int64 // create revision
 	mod   int64 // revision of the last write
 	lease clientv3.LeaseID
 	value // zero, if it cannot be read
 }
 
-// parseTicket reads a key with its value. It returns false if it is no ticket.
+// parseTicket returns false if the key is not the name of a ticket.
 func parseTicket(prefix string, kv *mvccpb.KeyValue) (ticket, bool) {
-	rest, ok := bytes.CutPrefix(kv.Key, []byte(prefix))
-	if !ok {
-		return ticket{}, false
-	}
-	end := 0
-	for ; end < len(rest); end++ {
-		if rest[end] != 0 {
-			continue
-		}
-		if end+1 < len(rest) && rest[end+1] == 0xff {
-			end++
-			continue
-		}
-		break
-	}
-	if end == 0 || end >= len(rest) {
-		return ticket{}, false
-	}
-	t := ticket{
-		name: string(kv.Key), key: strings.ReplaceAll(string(rest[:end]), escapedNUL, "\x00"),
-		rev: kv.CreateRevision, mod: kv.ModRevision, lease: clientv3.LeaseID(kv.Lease),
-	}
-	parts := strings.SplitN(string(rest[end+1:]), "/", 3)
-	if len(parts) != 3 {
+	t := ticket{name: string(kv.Key), rev: kv.CreateRevision, mod: kv.ModRevision, lease: clientv3.LeaseID(kv.Lease)}
+	rest, ok := strings.CutPrefix(t.name, prefix)
+	end := strings.Index(strings.ReplaceAll(rest, escapedNUL, "__"), separator) // the first unescaped NUL
+	parts := strings.SplitN(rest[end+1:], "/", 3)
+	if !ok || end < 1 || len(parts) != 3 {
 		return ticket{}, false
 	}
 	limit, err := strconv.Atoi(parts[0])
 	if err != nil || limit < 1 || strconv.Itoa(limit) != parts[0] {
 		return ticket{}, false
 	}
-	t.limit = limit
+	t.key, t.Limit = strings.ReplaceAll(rest[:end], escapedNUL, "\x00"), limit
 	t.value, _ = parseValue(kv.Value)
-	switch {
-	case parts[1] == "x":
-	case parts[1] == "s" && limit == 1:
-		t.mode = driver.Shared
-	default:
-		return ticket{}, false
+	if parts[1] == "s" {
+		t.Mode = driver.Shared
+		return t, limit == 1
 	}
-	return t, true
+	return t, parts[1] == "x"
+}
+
+// findOwner returns the index of an owner's ticket with a create revision, or with
+// any if rev is 0. It returns -1 if there is none.
+func findOwner(list []ticket, owner string, rev int64) int {
+	return slices.IndexFunc(list, func(t ticket) bool { return t.owner == owner && (rev == 0 || t.rev == rev) })
 }
 
 // parseTickets parses the keys of one lock. A key or value in an unknown format is
@@ -141,7 +117,7 @@ func parseTickets(prefix string, kvs []*mvccpb.KeyValue) ([]ticket, error) {
 	return list, nil
 }
 
-// ticketsAmong reads the keys of one lock, and passes over what is no ticket.
+// ticketsAmong parses keys, and skips those that are not tickets.
 func ticketsAmong(prefix string, kvs []*mvccpb.KeyValue) []ticket {
 	list := make([]ticket, 0, len(kvs)+1)
 	for _, kv := range kvs {
@@ -152,25 +128,6 @@ func ticketsAmong(prefix string, kvs []*mvccpb.KeyValue) []ticket {
 	return list
 }
 
-// holders is how many tickets at the beginning of a list, in the order of their
-// creation, hold the lock: as many as may hold it together. Nothing has to be
-// written for the next to hold it when one of them is gone.
-func holders(list []ticket) int {
-	switch {
-	case len(list) == 0:
-		return 0
-	case list[0].limit > 1:
-		return min(list[0].limit, len(list))
-	case list[0].mode == driver.Exclusive:
-		return 1
-	}
-	n := 0
-	for n < len(list) && list[n].mode == driver.Shared {
-		n++
-	}
-	return n
-}
-
 // value is what the key of a ticket holds.
 type value struct {
 	owner string
@@ -178,13 +135,8 @@ type value struct {
 	made  time.Time
 }
 
-// ownerPart begins the values of an owner's tickets, and of nobody else's.
-func ownerPart(owner string) string {
-	return formatVersion + " " + strconv.Itoa(len(owner)) + " " + owner + " "
-}
-
 func (v value) String() string {
-	return fmt.Sprintf("%s%d %d", ownerPart(v.owner), v.ttl.Milliseconds(), v.made.UnixMilli())
+	return fmt.Sprintf("%s %d %s %d %d", formatVersion, len(v.owner), v.owner, v.ttl.Milliseconds(), v.made.UnixMilli())
 }
 
 func parseValue(b []byte) (v value, ok bool) {
@@ -201,21 +153,4 @@ func parseValue(b []byte) (v value, ok bool) {
 		return value{}, false
 	}
 	return value{rest[:n], time.Duration(ttl) * time.Millisecond, time.UnixMilli(made)}, true
-}
-
-// class is the TTL of the lease that a lock with this TTL shares with others:
-// the next full second, and for long ones up to a tenth more, so that there are
-// few.
-func class(ttl time.Duration) int64 {
-	secs := int64((ttl + time.Second - 1) / time.Second)
-	for _, step := range []int64{86400, 3600, 600, 60, 10, 5} {
-		if secs >= 12*step {
-			return (secs + step - 1) / step * step
-		}
-	}
-	return max(secs, 1)
-}
-
-func sortByCreation(list []ticket) {
-	slices.SortFunc(list, func(a, b ticket) int { return cmp.Compare(a.rev, b.rev) })
 }

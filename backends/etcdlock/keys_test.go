@@ -27,7 +27,7 @@ func TestTicketNames(t *testing.T) {
 					}
 					names[name] = key
 					got, ok := parseTicket("p/", &mvccpb.KeyValue{Key: []byte(name), CreateRevision: 7, Lease: 8, Value: []byte(value{owner: "o " + slot}.String())})
-					if !ok || got.key != key || got.owner != "o "+slot || got.limit != limit || got.mode != mode || got.rev != 7 || got.lease != 8 {
+					if !ok || got.key != key || got.owner != "o "+slot || got.Limit != limit || got.Mode != mode || got.rev != 7 || got.lease != 8 {
 						t.Errorf("%q is read as %+v, %t", name, got, ok)
 					}
 					if name < limitBase("p/", key, limit) || name >= after(limitBase("p/", key, limit)) {
@@ -69,21 +69,10 @@ func TestParseTicketRefuses(t *testing.T) {
 }
 
 func TestValue(t *testing.T) {
-	var all []value
 	for _, owner := range []string{"", "o", "o ", "a b/c", " 5 ", "2 1 o ", "\x00\xff", "世"} {
 		v := value{owner, 1500 * time.Millisecond, time.UnixMilli(1234)}
 		if got, ok := parseValue([]byte(v.String())); !ok || got != v {
 			t.Errorf("%q is read as %+v, %v", v, got, ok)
-		}
-		all = append(all, v)
-	}
-	// What a transaction compares is true of the owner's values alone.
-	for _, v := range all {
-		for _, owner := range all {
-			part := ownerPart(owner.owner)
-			if is := v.String() > part && v.String() < after(part); is != (v.owner == owner.owner) {
-				t.Errorf("a value of %q is one of %q: %v", v.owner, owner.owner, is)
-			}
 		}
 	}
 	for _, text := range []string{
@@ -92,26 +81,6 @@ func TestValue(t *testing.T) {
 	} {
 		if got, ok := parseValue([]byte(text)); ok {
 			t.Errorf("%q is read as %+v", text, got)
-		}
-	}
-}
-
-func TestHolders(t *testing.T) {
-	x, s, two := ticket{limit: 1}, ticket{limit: 1, mode: driver.Shared}, ticket{limit: 2}
-	for _, c := range []struct {
-		list []ticket
-		want int
-	}{
-		{nil, 0},
-		{[]ticket{x}, 1},
-		{[]ticket{x, x, s}, 1},
-		{[]ticket{s, s, x, s}, 2},
-		{[]ticket{s, s}, 2},
-		{[]ticket{two}, 1},
-		{[]ticket{two, two, two}, 2},
-	} {
-		if got := holders(c.list); got != c.want {
-			t.Errorf("%+v: %d hold it, want %d", c.list, got, c.want)
 		}
 	}
 }
@@ -133,13 +102,13 @@ func TestClass(t *testing.T) {
 		{time.Hour, 3600},
 		{24 * time.Hour, 86400},
 	} {
-		if got := class(c.ttl); got != c.want {
+		if got := int64(class(c.ttl) / time.Second); got != c.want {
 			t.Errorf("class(%v) = %d, want %d", c.ttl, got, c.want)
 		}
 	}
 	count, last := 0, int64(0)
 	for ttl := time.Second; ttl < 400*24*time.Hour; ttl += max(time.Second, ttl/1000) {
-		got := class(ttl)
+		got := int64(class(ttl) / time.Second)
 		if secs := int64((ttl + time.Second - 1) / time.Second); got < secs || got > secs+max(secs/10, 1) {
 			t.Errorf("class(%v) = %d", ttl, got)
 		}
@@ -149,23 +118,5 @@ func TestClass(t *testing.T) {
 	}
 	if count > 1000 {
 		t.Errorf("there are %d classes", count)
-	}
-}
-
-func TestOlder(t *testing.T) {
-	for _, c := range []struct {
-		a, b string
-		want bool
-	}{
-		{"3.4", "3.4", false},
-		{"3.4.0", "3.4", false},
-		{"3.3.27", "3.4", true},
-		{"3.10.1", "3.4", false},
-		{"3", "3.4", true},
-		{"", "3.4", true},
-	} {
-		if got := older(c.a, c.b); got != c.want {
-			t.Errorf("older(%q, %q) = %t", c.a, c.b, got)
-		}
 	}
 }

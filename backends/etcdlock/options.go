@@ -1,11 +1,9 @@
 package etcdlock
 
 import (
-	"fmt"
+	"strings"
 	"time"
 	"unicode/utf8"
-
-	"github.com/go-dlm/dlm/driver"
 )
 
 // Options configures a backend. Nil means the defaults, and so does the zero
@@ -39,25 +37,19 @@ func (o *Options) withDefaults() (Options, error) {
 		opts.Prefix = defaultPrefix
 	}
 	if len(opts.Prefix) > maxPrefixLen {
-		return opts, invalidf("Options.Prefix has %d bytes, must have at most %d", len(opts.Prefix), maxPrefixLen)
+		return opts, pkg.Invalidf("Options.Prefix has %d bytes, must have at most %d", len(opts.Prefix), maxPrefixLen)
 	}
 	if !utf8.ValidString(opts.Prefix) {
-		return opts, invalidf("Options.Prefix is %q, must be UTF-8", opts.Prefix)
+		return opts, pkg.Invalidf("Options.Prefix is %q, must be UTF-8", opts.Prefix)
 	}
-	for i := range len(opts.Prefix) {
-		if opts.Prefix[i] == 0 {
-			return opts, invalidf("Options.Prefix is %q, must not contain NUL", opts.Prefix)
-		}
+	if strings.ContainsRune(opts.Prefix, 0) {
+		return opts, pkg.Invalidf("Options.Prefix is %q, must not contain NUL", opts.Prefix)
 	}
 	if opts.WaiterTTL == 0 {
 		opts.WaiterTTL = defaultWaiterTTL
 	}
 	if opts.WaiterTTL < time.Second || opts.WaiterTTL > time.Hour {
-		return opts, invalidf("Options.WaiterTTL is %v, must be between 1s and 1h", opts.WaiterTTL)
+		return opts, pkg.Invalidf("Options.WaiterTTL is %v, must be between 1s and 1h", opts.WaiterTTL)
 	}
 	return opts, nil
-}
-
-func invalidf(format string, args ...any) error {
-	return fmt.Errorf("%w: etcdlock: "+format, append([]any{driver.ErrInvalid}, args...)...)
 }

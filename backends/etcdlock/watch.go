@@ -2,74 +2,192 @@ package etcdlock
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/events"
+	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
-var errWatchInterrupted error = &driver.UnreachableError{Err: errors.New("the watch stream was interrupted")}
+const (
+	// probeAfter is how long the watch stream may be idle before it is probed.
+	probeAfter = 3 * time.Second
+	// watchTimeout is how long it may be silent before Listen fails.
+	watchTimeout = 2 * probeAfter
+	tickInterval = 200 * time.Millisecond
+)
 
-// singleStream keeps clientv3's watcher from reconnecting silently. The manager
-// must learn of an outage, so that its waiters poll until Listen is back.
-type singleStream struct {
-	client pb.WatchClient
-	fail   context.CancelCauseFunc
-	used   atomic.Bool
+// listener is the state of one Listen call. It is guarded by Backend.mu.
+type listener struct {
+	b       *Backend
+	manager string
+	watch   watchFunc
+	notify  func(driver.Event)      // queues an event for the manager
+	fail    context.CancelCauseFunc // ends Listen
+	tasks   sync.WaitGroup
+
+	locks      map[string]*trackedLock // by lock key
+	reloads    map[*trackedLock]struct{}
+	haveReload chan struct{}
+	newGrants  []newGrant // not tracked yet, oldest first
+	sessions   map[*session]func()
+
+	lastResponse, lastPoll time.Time
+	cancelProbe            func() // nil unless a probe is in flight
 }
 
-// Watch implements [pb.WatchClient].
-func (s *singleStream) Watch(ctx context.Context, opts ...grpc.CallOption) (pb.Watch_WatchClient, error) {
-	if s.used.Swap(true) {
-		return nil, errWatchInterrupted
+func newListener(b *Backend, manager string, fail context.CancelCauseFunc) *listener {
+	return &listener{
+		b: b, manager: manager, fail: fail, lastResponse: time.Now(),
+		haveReload: make(chan struct{}, 1),
+		locks:      make(map[string]*trackedLock), reloads: make(map[*trackedLock]struct{}), sessions: make(map[*session]func()),
 	}
-	stream, err := s.client.Watch(ctx, append(opts[:len(opts):len(opts)], grpc.WaitForReady(false))...)
-	if err != nil {
-		s.fail(err)
-	}
-	return stream, err
 }
 
-// watchFunc watches a range, or one key if end is empty, for deletions. It calls
-// handle with Backend.mu held, first for the watch's creation, and never after
-// cancel. Both it and cancel are called with Backend.mu held.
-type watchFunc func(start, end string, handle func(*clientv3.WatchResponse)) (cancel func())
+// Listen implements [driver.Notifier].
+func (b *Backend) Listen(ctx context.Context, manager string, handle func(driver.Event)) error {
+	if err := b.ready(ctx); err != nil {
+		return err
+	}
+	err := b.listen(ctx, manager, handle)
+	switch {
+	case b.tasks.Stopped():
+		return driver.ErrClosed
+	case ctx.Err() != nil:
+		return ctx.Err()
+	}
+	return b.diagnose(b.classify(ctx, err))
+}
 
-// watchWith returns a watchFunc that stops the listener if a watch fails.
-//
-// Watches start at the current revision: the server serves those that start in
-// the past from a loop that runs only every 100ms.
-func (l *listener) watchWith(ctx context.Context, watcher clientv3.Watcher) watchFunc {
-	return func(start, end string, handle func(*clientv3.WatchResponse)) func() {
-		ctx, cancel := context.WithCancel(ctx)
-		l.tasks.Go(func() {
-			responses := watcher.Watch(ctx, start, clientv3.WithRange(end), clientv3.WithFilterPut(), clientv3.WithCreatedNotify())
-			if err := l.receive(ctx, responses, handle); ctx.Err() == nil {
-				l.fail(err)
-			}
+func (b *Backend) listen(ctx context.Context, manager string, handle func(driver.Event)) error {
+	watchCtx, fail := context.WithCancelCause(clientv3.WithRequireLeader(ctx))
+	defer context.AfterFunc(b.tasks.Context(), func() { fail(driver.ErrClosed) })()
+	stream := &singleStream{client: pb.NewWatchClient(b.client.ActiveConnection()), fail: fail}
+	watcher := clientv3.NewWatchFromWatchClient(stream, b.client)
+
+	var hub events.Hub // one per call, because each has its own stream and fails alone
+	subscription := hub.Subscribe(manager)
+	l := newListener(b, manager, fail)
+	l.watch, l.notify = l.watchWith(watchCtx, watcher), func(e driver.Event) { hub.Send(manager, e) }
+	defer l.tasks.Wait()
+	defer fail(context.Canceled)
+	l.tasks.Go(func() { l.reloadLoop(watchCtx) })
+	l.tasks.Go(func() {
+		l.run(watchCtx)
+		_ = watcher.Close() // the cause of the context is the error to report
+		hub.Fail(context.Cause(watchCtx))
+	})
+	return subscription.Deliver(ctx, handle)
+}
+
+// unusedKey returns a key that nobody writes and that no other backend watches.
+func (l *listener) unusedKey(purpose string) string {
+	return l.b.opts.Prefix + sessionSection + l.b.name + "/" + purpose
+}
+
+// run opens the stream and does the periodic work until ctx ends.
+func (l *listener) run(ctx context.Context) {
+	l.b.mu.Lock()
+	// This watch is never canceled: the watcher closes a stream that has none.
+	l.watch(l.unusedKey("up"), "", func(r *clientv3.WatchResponse) {
+		if r.Created {
+			l.start()
+		}
+	})
+	l.b.mu.Unlock()
+	for task.Sleep(ctx, tickInterval) == nil {
+		l.tick(time.Now())
+	}
+	l.b.mu.Lock()
+	defer l.b.mu.Unlock()
+	l.stop(context.Canceled)
+}
+
+func (l *listener) tick(now time.Time) {
+	l.b.mu.Lock()
+	defer l.b.mu.Unlock()
+	l.trackGrants(now)
+	l.sweep(now)
+	l.probe(now)
+	for s, cancel := range l.sessions {
+		if s.Ended() {
+			cancel()
+			delete(l.sessions, s)
+		}
+	}
+}
+
+// start registers the listener. Waiters join when EventUp makes them call Acquire
+// again. The mutex is held.
+func (l *listener) start() {
+	b := l.b
+	b.listeners[l.manager] = l
+	l.notify(driver.Event{Kind: driver.EventUp})
+	for _, e := range b.missed[l.manager] {
+		l.notify(e)
+	}
+	delete(b.missed, l.manager)
+	for s := range b.sessions.All() {
+		l.watchSession(s)
+	}
+	for _, e := range b.entries {
+		if e.manager == l.manager && e.granted {
+			b.trackLater(e)
+		}
+	}
+}
+
+// stop ends Listen and detaches all entries. The mutex is held.
+func (l *listener) stop(cause error) {
+	l.fail(cause)
+	if l.b.listeners[l.manager] == l {
+		delete(l.b.listeners, l.manager)
+	}
+	for _, t := range l.locks {
+		t.discard()
+	}
+	l.newGrants = nil
+}
+
+// maxMissed bounds the losses kept for a manager. Renewals report any others.
+const maxMissed = 10_000
+
+// notifyLoss reports a loss, now or when the manager next listens: the outage that
+// ends a lease often breaks the watch stream too. The mutex is held.
+func (b *Backend) notifyLoss(manager string, e driver.Event) {
+	if l := b.listeners[manager]; l != nil {
+		l.notify(e)
+	} else if manager != "" && len(b.missed[manager]) < maxMissed {
+		b.missed[manager] = append(b.missed[manager], e)
+	}
+}
+
+// probe tests an idle stream by creating a watch; the gRPC proxy does not support
+// progress requests. The mutex is held.
+func (l *listener) probe(now time.Time) {
+	switch idle := now.Sub(l.lastResponse); {
+	case idle > watchTimeout:
+		l.fail(&driver.UnreachableError{Err: fmt.Errorf("no response on the watch stream for %v", watchTimeout)})
+	case idle > probeAfter && l.cancelProbe == nil:
+		l.cancelProbe = l.watch(l.unusedKey("probe"), "", func(*clientv3.WatchResponse) {
+			l.cancelProbe()
+			l.cancelProbe = nil
 		})
-		return cancel
 	}
 }
 
-func (l *listener) receive(ctx context.Context, responses clientv3.WatchChan, handle func(*clientv3.WatchResponse)) error {
-	for r := range responses {
-		if err := r.Err(); err != nil {
-			return fmt.Errorf("watch: %w", err)
+// watchSession ends a session when its guard key is deleted. The mutex is held.
+func (l *listener) watchSession(s *session) {
+	l.sessions[s] = l.watch(s.GuardKey, "", func(r *clientv3.WatchResponse) {
+		for _, event := range r.Events {
+			if event.Type == clientv3.EventTypeDelete && string(event.Kv.Key) == s.GuardKey {
+				l.b.sessions.End(s)
+			}
 		}
-		l.b.mu.Lock()
-		if ctx.Err() == nil {
-			l.lastResponse = time.Now()
-			l.b.revision = max(l.b.revision, r.Header.GetRevision())
-			handle(&r)
-		}
-		l.b.mu.Unlock()
-	}
-	return errors.New("the server canceled a watch")
+	})
 }

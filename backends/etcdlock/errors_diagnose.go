@@ -23,11 +23,10 @@ func (b *Backend) diagnose(err error) error {
 	if b.unreachable(err) {
 		return &driver.UnreachableError{Err: fmt.Errorf("%w (no connection to %s)", err, strings.Join(b.client.Endpoints(), ", "))}
 	}
-	b.mu.Lock()
-	version := b.version
-	b.mu.Unlock()
-	if warning := b.tokenRefreshWarning(version); warning != "" && errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("%w (%s: %s)", err, warning, tokenRefreshFix)
+	if version := b.version.Load(); version != nil && errors.Is(err, context.DeadlineExceeded) {
+		if warning := b.tokenRefreshWarning(*version); warning != "" {
+			return fmt.Errorf("%w (%s: %s)", err, warning, tokenRefreshFix)
+		}
 	}
 	return err
 }

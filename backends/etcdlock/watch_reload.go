@@ -2,19 +2,19 @@ package etcdlock
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
 // requestReload schedules a new snapshot of a lock. The mutex is held.
 func (l *listener) requestReload(t *trackedLock) {
 	l.reloads[t] = struct{}{}
-	signal(l.haveReload)
+	task.Signal(l.haveReload)
 }
 
 // reloadLoop reads the requested snapshots in batches. An error ends Listen.
@@ -44,15 +44,9 @@ func (l *listener) reload(ctx context.Context, locks []*trackedLock) error {
 	defer cancel()
 	reads := make([]clientv3.Op, len(locks))
 	for i, t := range locks {
-		reads[i] = clientv3.OpGet(lockBase(b.opts.Prefix, t.key), clientv3.WithRange(lockEnd(b.opts.Prefix, t.key)), byCreation)
+		reads[i] = b.queueOp(t.key)
 	}
-	resp, err := hedged(ctx, len(b.client.Endpoints()), time.Second, func(ctx context.Context) (*pb.TxnResponse, error) {
-		resp, _, err := b.txn(ctx, nil, reads, nil)
-		return resp, err
-	}, nil)
-	if half := len(locks) / 2; half > 0 && tooMany(err) {
-		return errors.Join(l.reload(ctx, locks[:half]), l.reload(ctx, locks[half:]))
-	}
+	results, err := b.readEach(ctx, reads, time.Second)
 	if err != nil {
 		return err
 	}
@@ -60,7 +54,7 @@ func (l *listener) reload(ctx context.Context, locks []*trackedLock) error {
 	defer b.mu.Unlock()
 	for i, t := range locks {
 		// Acquire has checked that no unknown record is ahead of a tracked ticket.
-		t.loadSnapshot(ticketsAmong(b.opts.Prefix, resp.Responses[i].GetResponseRange().Kvs), resp.Header.Revision)
+		t.loadSnapshot(ticketsAmong(b.opts.Prefix, results[i].kvs(0)), results[i].rev)
 		t.advance()
 	}
 	return nil

@@ -10,13 +10,14 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/tickets"
 )
 
 // model simulates one lock on a server whose responses and events arrive late.
 type model struct {
 	*testing.T
 	rnd   *rand.Rand
-	l     *listener
+	l     *offline
 	limit int
 	lossy bool // events are dropped and repeated
 
@@ -36,9 +37,9 @@ func (m *model) watch(_, _ string, handle func(*clientv3.WatchResponse)) func() 
 // create adds a ticket under the first free name.
 func (m *model) create(local bool) {
 	m.rev++
-	t := ticket{limit: m.limit, rev: m.rev}
+	t := ticket{Kind: tickets.Kind{Limit: m.limit}, rev: m.rev}
 	if m.limit == 1 && m.rnd.IntN(2) == 0 {
-		t.mode = driver.Shared
+		t.Mode = driver.Shared
 	}
 	for slot := 0; t.name == "" || slices.ContainsFunc(m.live, func(other ticket) bool { return other.name == t.name }); slot++ {
 		t.name = fmt.Sprint(slot)
@@ -87,9 +88,9 @@ func (m *model) deliver() {
 
 func (m *model) check() {
 	settled := !m.lossy && len(m.events)+len(m.responses) == 0
-	for _, t := range m.live[:holders(m.live)] {
+	for _, t := range m.live[:tickets.Holders(m.live)] {
 		m.entitled[t.rev] = true
-		if e := m.l.b.entries[id{"k", fmt.Sprint(t.rev)}]; settled && e != nil && !e.granted {
+		if e := m.l.b.entries[entryID{"k", fmt.Sprint(t.rev)}]; settled && e != nil && !e.granted {
 			m.Fatalf("ticket %d holds the lock, but was not granted", t.rev)
 		}
 	}
@@ -108,7 +109,7 @@ func TestGrantsMatchModel(t *testing.T) {
 	for seed := range 60 {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			m := &model{
-				T: t, rnd: rand.New(rand.NewPCG(uint64(seed), 0)), l: offlineListener(),
+				T: t, rnd: rand.New(rand.NewPCG(uint64(seed), 0)), l: offlineListener(t),
 				limit: 1 + seed%5, lossy: seed%4 == 3, entitled: map[int64]bool{},
 			}
 			m.l.watch = m.watch

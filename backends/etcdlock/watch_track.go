@@ -6,6 +6,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/events"
+	"github.com/go-dlm/dlm/internal/backend/tickets"
 )
 
 const (
@@ -20,6 +22,10 @@ const (
 	pollInterval = 700 * time.Millisecond
 	// linger is how long an unused watch is kept for the next waiter.
 	linger = time.Second
+	// A waiter behind the first positions polls the local queue, and the server only
+	// once in maxCacheAge. That poll repairs lost events.
+	frontPositions = 3
+	maxCacheAge    = 30 * time.Second
 )
 
 // trackedLock follows one lock's queue for a manager's waiters and holders. All
@@ -53,7 +59,7 @@ func (l *listener) track(e *entry) *trackedLock {
 	return t
 }
 
-// untrack stops notifications for an entry. It must precede any change of e.rev.
+// untrack stops notifications for an entry.
 func (e *entry) untrack() {
 	if t := e.tracked; t != nil {
 		delete(t.entries, e.rev)
@@ -65,7 +71,7 @@ func (e *entry) untrack() {
 // at revision rev, and ends with the waiter's ticket.
 func (b *Backend) trackWaiter(e *entry, list []ticket, rev int64) {
 	l := b.listeners[e.manager]
-	if l == nil || e.release {
+	if l == nil || e.releasing {
 		e.untrack()
 		return
 	}
@@ -91,7 +97,7 @@ func (l *listener) trackGrants(now time.Time) {
 	for len(l.newGrants) > 0 && now.Sub(l.newGrants[0].at) >= trackAfter {
 		e := l.newGrants[0].e
 		l.newGrants[0], l.newGrants = newGrant{}, l.newGrants[1:]
-		if !e.granted || e.release || e.tracked != nil || len(l.locks) >= maxTracked {
+		if e.dropped || e.releasing || e.tracked != nil || len(l.locks) >= maxTracked {
 			continue
 		}
 		t := l.track(e)
@@ -182,7 +188,7 @@ func (t *trackedLock) dropIfDeleted(e *entry) {
 		t.l.b.lose(e, driver.ReasonGone)
 	default:
 		e.untrack()
-		t.l.wake(e)
+		t.l.notify(events.Wake(e.key, e.owner))
 	}
 }
 
@@ -193,7 +199,7 @@ func (t *trackedLock) advance() {
 	case t.stale():
 		t.l.requestReload(t)
 	default:
-		for i := range holders(t.tickets) {
+		for i := range tickets.Holders(t.tickets) {
 			if e := t.entries[t.tickets[i].rev]; e != nil && !e.granted {
 				t.l.grant(e)
 			}
@@ -201,53 +207,33 @@ func (t *trackedLock) advance() {
 	}
 }
 
-// wake makes a waiter call Acquire again.
-func (l *listener) wake(e *entry) {
-	l.notify(driver.Event{Kind: driver.EventWake, Lease: driver.Lease{Key: e.key, Owner: e.owner}})
-}
-
 // grant hands the lock to a waiter. If its lease is too short or too old, the
 // waiter calls Acquire, which moves the ticket to another lease.
 func (l *listener) grant(e *entry) {
 	e.granted = true
-	if !e.lasts(e.ttl) {
-		l.wake(e)
+	if !e.lease.Lasts(e.ttl) {
+		l.notify(events.Wake(e.key, e.owner))
 		return
 	}
-	ttl, age := e.term(e.asked)
-	l.notify(driver.Event{Kind: driver.EventGrant, Ticket: e.rev, Lease: driver.Lease{
-		Key: e.key, Owner: e.owner, Token: e.rev, TTL: ttl, Mode: e.mode, Age: age,
-	}})
+	l.notify(driver.Event{Kind: driver.EventGrant, Ticket: e.rev, Lease: e.grant(e.requested)})
 }
 
-// cachedPlace returns a waiter's position from the local queue, if that is current
-// and the waiter is not near the front.
-func (e *entry) cachedPlace() (driver.HeldError, bool) {
+// cachedPlace returns a waiter's position from the local queue, or nil if that is
+// not current or the waiter is near the front.
+func (e *entry) cachedPlace() *driver.HeldError {
 	t := e.tracked
-	if t == nil || !t.watching || t.stale() || time.Since(e.looked) > trust || !e.lasts(0) {
-		return driver.HeldError{}, false
+	if t == nil || !t.watching || t.stale() || time.Since(e.polled) > maxCacheAge || !e.lease.Lasts(0) {
+		return nil
 	}
-	i, ok := t.index(e.rev)
-	if !ok {
-		return driver.HeldError{}, false
+	if i, ok := t.index(e.rev); ok && i >= tickets.Holders(t.tickets)+frontPositions {
+		return lastPlace(t.tickets[:i+1])
 	}
-	place := lastPlace(t.tickets[:i+1])
-	return place, place.Position > front
+	return nil
 }
 
 // lastPlace describes the last ticket of a list. Position is 0 for a holder.
-func lastPlace(list []ticket) driver.HeldError {
-	return driver.HeldError{Holder: list[0].owner, Token: list[0].rev, Position: len(list) - holders(list), Ticket: list[len(list)-1].rev}
-}
-
-// hasWaiters reports whether a waiter of this backend is tracked on a lock.
-func (b *Backend) hasWaiters(key string) bool {
-	for _, l := range b.listeners {
-		if t := l.locks[key]; t != nil && t.hasWaiters() {
-			return true
-		}
-	}
-	return false
+func lastPlace(list []ticket) *driver.HeldError {
+	return &driver.HeldError{Holder: list[0].owner, Token: list[0].rev, Position: len(list) - tickets.Holders(list), Ticket: list[len(list)-1].rev}
 }
 
 func (t *trackedLock) hasWaiters() bool {

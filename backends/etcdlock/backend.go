@@ -1,0 +1,153 @@
+package etcdlock
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	mathrand "math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/driver/flow"
+	"github.com/go-dlm/dlm/internal/backend/batch"
+	"github.com/go-dlm/dlm/internal/backend/sessionpool"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
+	"github.com/go-dlm/dlm/internal/backend/task"
+)
+
+// Backend keeps locks in an etcd cluster. It is safe for concurrent use.
+type Backend struct {
+	client *clientv3.Client
+	opts   Options
+	name   string // random; part of its tickets' names
+	tasks  *task.Group
+
+	// Puts and deletions are batched separately: a full database refuses only puts.
+	puts, deletes *batch.Sender[txn, result]
+	permitTries   *flow.Turns
+	queueReads    *flow.Turns
+
+	version atomic.Pointer[string] // of the server, once it has been accepted
+	proxied atomic.Pointer[bool]   // whether the endpoints are gRPC proxies, once known
+
+	mu        sync.Mutex
+	sessions  *sessionpool.Pool[leaseState, *entry]
+	entries   map[entryID]*entry
+	slots     map[string]*slots // by lock key
+	dropping  map[ownedName]int // dropped entries that may still delete a ticket
+	purgedAt  int64             // revision of the latest such deletion
+	revision  int64             // the highest in any transaction or watch response
+	listeners map[string]*listener
+	missed    map[string][]driver.Event // losses that await a manager's next Listen
+}
+
+var (
+	_ driver.Backend       = (*Backend)(nil)
+	_ driver.Notifier      = (*Backend)(nil)
+	_ driver.Inspector     = (*Backend)(nil)
+	_ driver.Forcer        = (*Backend)(nil)
+	_ driver.Checker       = (*Backend)(nil)
+	_ driver.MultiAcquirer = (*Backend)(nil)
+)
+
+const (
+	// maxQueueReads limits the concurrent requests that list one lock's queue.
+	// Without it, a burst of waiters delays renewals until leases expire.
+	maxQueueReads = 16
+	nameLength    = 10
+	// maxAttempts limits how often a call starts over after a concurrent change.
+	maxAttempts       = 50
+	backgroundTimeout = 5 * time.Second
+)
+
+// New returns a backend over a client, which the caller must close. It sends no request.
+func New(client *clientv3.Client, opts *Options) (*Backend, error) {
+	if client == nil || client.ActiveConnection() == nil {
+		return nil, pkg.Invalidf("client is nil")
+	}
+	o, err := opts.withDefaults()
+	if err != nil {
+		return nil, err
+	}
+	return newBackend(client, o), nil
+}
+
+func newBackend(client *clientv3.Client, opts Options) *Backend {
+	b := &Backend{
+		client: client, opts: opts, name: rand.Text()[:nameLength], tasks: task.NewGroup(),
+		permitTries: flow.NewTurns(1), queueReads: flow.NewTurns(maxQueueReads),
+		entries: make(map[entryID]*entry), slots: make(map[string]*slots), dropping: make(map[ownedName]int),
+		listeners: make(map[string]*listener), missed: make(map[string][]driver.Event),
+	}
+	b.puts, b.deletes, b.sessions = newSender(b.commit), newSender(b.commit), b.newSessionPool()
+	return b
+}
+
+// NewLockManager returns a manager over a client, which the caller must close.
+// A nil cfg or nil opts mean the defaults.
+func NewLockManager(client *clientv3.Client, cfg *dlm.LockConfig, opts *Options) (*dlm.Manager, error) {
+	b, err := New(client, opts)
+	if err != nil {
+		return nil, err
+	}
+	return dlm.NewManager(b, cfg)
+}
+
+// Properties implements [driver.Backend].
+func (b *Backend) Properties() driver.Properties {
+	return driver.Properties{
+		Name:          "etcd",
+		Tokens:        driver.TokensStrict,
+		MinTTL:        time.Second,
+		FairQueue:     true,
+		SharedMode:    true,
+		Permits:       true,
+		MultiAcquire:  true,
+		SessionLeases: true,
+	}
+}
+
+// ready returns an error if a call cannot start.
+func (b *Backend) ready(ctx context.Context) error {
+	if ctx.Err() == nil && b.tasks.Stopped() {
+		return driver.ErrClosed
+	}
+	return storeerr.NotApplied(ctx.Err())
+}
+
+// errConflict makes [Backend.run] start another attempt.
+var errConflict = storeerr.NotApplied(errors.New("etcdlock: too many concurrent changes to the lock"))
+
+// run carries out a call. It repeats attempt while that returns errConflict.
+func (b *Backend) run(ctx context.Context, attempt func() error) error {
+	if err := b.ready(ctx); err != nil {
+		return b.diagnose(err)
+	}
+	for n := 1; ; n++ {
+		if err := attempt(); !errors.Is(err, errConflict) || n == maxAttempts {
+			return b.diagnose(err)
+		}
+		if n > 5 {
+			_ = task.Sleep(ctx, mathrand.N(time.Duration(min(n, 20))*time.Millisecond))
+		}
+	}
+}
+
+// Close implements [driver.Backend]. It revokes the leases without locks and lets
+// the others expire. The client stays open.
+func (b *Backend) Close() error {
+	if b.tasks.Stop() {
+		b.puts.Close()
+		b.deletes.Close()
+		b.puts.Wait()
+		b.deletes.Wait()
+		b.tasks.Wait()
+		b.sessions.Close()
+	}
+	return nil
+}
