@@ -20,6 +20,10 @@ FUZZTIME ?= 30s
 COUNT ?=
 ARGS ?=
 PLATFORMS ?=
+FAULT ?= mixed
+SEED ?= 1
+DURATION ?= 10m
+HISTORY ?=
 
 .PHONY: help
 help: ## list the targets
@@ -72,6 +76,22 @@ ifeq ($(B),)
 else
 	go run ./tests/bench -b '$(B)' $(ARGS)
 endif
+
+.PHONY: chaos
+chaos: servers ## check a store under faults (needs root); B=etcd,raft,…|all FAULT=mixed SEED=1 DURATION=10m
+	go run ./tests/chaos -b '$(B)' -fault '$(FAULT)' -seed '$(SEED)' -duration '$(DURATION)' $(ARGS)
+
+.PHONY: chaos-smoke
+chaos-smoke: servers ## a minute of faults on four stores (needs root)
+	go run ./tests/chaos -b smoke -duration 45s
+
+.PHONY: chaos-check
+chaos-check: ## check a saved history again; HISTORY=FILE
+	go run ./cmd/dlm verify --check '$(or $(HISTORY),$(error set HISTORY to a history.jsonl file))' $(ARGS)
+
+.PHONY: chaos-table
+chaos-table: ## copy the latest chaos results into docs/chaos.md
+	go run ./tests/chaos -table docs/chaos.md $(ARGS)
 
 .PHONY: fuzz
 fuzz: ## every fuzz test in turn; FUZZTIME=30s

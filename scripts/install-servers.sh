@@ -25,6 +25,8 @@ chromedriver    chromium-driver
 curl            curl
 python3         python3
 promtool        prometheus
+nft             nftables
+ip              iproute2
 '
 elsewhere='/usr/lib/postgresql/*/bin /usr/pgsql-*/bin /usr/sbin'
 

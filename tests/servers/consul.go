@@ -11,7 +11,6 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"syscall"
 )
 
 // ConsulConfig says what kind of Consul servers to start. The zero value has no
@@ -150,14 +149,13 @@ func (c *Consul) hcl(cfg *ConsulConfig) string {
 	return hcl + cfg.HCL
 }
 
-// consulMemoryDir returns a temporary directory in /dev/shm, or "" if that is
-// missing or as small as in a default container.
+// consulMemoryDir returns a temporary directory in memory, or "" if there is none.
 func consulMemoryDir(tb TB) string {
-	var fs syscall.Statfs_t
-	if syscall.Statfs("/dev/shm", &fs) != nil || fs.Bavail*uint64(fs.Bsize) < 1<<30 {
+	root := MemoryDir()
+	if root == "" {
 		return ""
 	}
-	dir, err := os.MkdirTemp("/dev/shm", "dlm-servers-")
+	dir, err := os.MkdirTemp(root, "dlm-servers-")
 	if err != nil {
 		return ""
 	}

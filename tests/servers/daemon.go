@@ -13,6 +13,9 @@ import (
 	"syscall"
 )
 
+// launchTimeout allows for a JVM that starts on an overloaded machine.
+const launchTimeout = 4 * startPatience
+
 // account is a user of the system.
 type account struct{ uid, gid int }
 
@@ -126,7 +129,7 @@ func (d *daemon) launch() error {
 	if err != nil {
 		return err
 	}
-	err = poll(startPatience, func(ctx context.Context) error {
+	err = poll(launchTimeout, func(ctx context.Context) error {
 		if p.exited() {
 			return fmt.Errorf("%w: %s", errHopeless, p.death())
 		}

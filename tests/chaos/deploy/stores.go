@@ -1,0 +1,96 @@
+//go:build linux
+
+package deploy
+
+import (
+	"path/filepath"
+	"time"
+)
+
+// TTL is the TTL of all locks: the shortest that Consul allows by default.
+const TTL = 10 * time.Second
+
+// Feature is a set of properties that decide which faults apply to a store.
+type Feature uint
+
+// The features of stores.
+const (
+	Servers Feature = 1 << iota
+	Gateways
+	Switchover
+	Slots
+	// ReplicatedExpiry means that replicas receive expiry as a wall-clock time. A
+	// failover to a replica whose clock is ahead then acts as a forward jump.
+	ReplicatedExpiry
+)
+
+// Store describes a deployment and the library that uses it.
+type Store struct {
+	Name string
+	// Peer means that the clients use another lock library.
+	Peer     bool
+	Features Feature
+	// Expiry is how long a silent holder or waiter can block a key.
+	Expiry time.Duration
+	// Failover is how long the store can take to replace a silent leader.
+	Failover time.Duration
+	// Unsafe names the faults that break the store's documented assumptions.
+	Unsafe []string
+	// Lossy means that ordinary failovers break them.
+	Lossy bool
+	Start func(*Env) *Deployment
+
+	program string
+}
+
+// Has reports whether the store has all the features.
+func (s Store) Has(f Feature) bool { return s.Features&f == f }
+
+// Stores returns all stores, in the order of the results table.
+func Stores() []Store {
+	const s = time.Second
+	const primary = Servers | Switchover | ReplicatedExpiry
+	forward := []string{"clock-forward", "clock-forward-all"}
+	restarts := []string{"leader-kill", "leader-term", "crash", "partition", "switchover", "one-down"}
+	etcd := Store{Name: "etcd", Features: Servers, Expiry: 21 * s, Failover: 3 * s, Start: startEtcd, program: etcdProgram}
+	quorum := Store{Name: "redis-quorum", Features: Servers, Expiry: 20 * s, Unsafe: []string{"clock-forward-all"}, Start: startQuorum}
+	sentinel := Store{
+		Name: "redis-sentinel", Features: primary | Gateways, Expiry: 20 * s, Failover: 35 * s,
+		Unsafe: forward, Lossy: true, Start: sentinelWith(""),
+	}
+	acknowledged := sentinel
+	acknowledged.Name, acknowledged.Lossy, acknowledged.Start = "redis-sentinel-wait", false, sentinelWith("?replicas=2")
+	return []Store{
+		etcd,
+		etcd.usedBy("etcd-mutex", func(d *Deployment) string { return storeURL("etcdmutex", d.Nodes...) }),
+		{Name: "etcd-proxy", Features: Servers | Gateways, Expiry: 21 * s, Failover: 3 * s, Start: startEtcdProxies, program: etcdProgram},
+		{Name: "zookeeper", Features: Servers, Expiry: 22 * s, Failover: 20 * s, Start: startZooKeeper},
+		{Name: "consul", Features: Servers | Gateways, Expiry: 60 * s, Failover: 20 * s, Start: startConsul, program: consulProgram},
+		{Name: "raft", Features: Servers, Expiry: 20 * s, Failover: 2 * s, Start: startRaft, program: dlmProgram},
+		{Name: "postgres", Features: primary, Expiry: 21 * s, Unsafe: forward, Start: postgresWith("table")},
+		{Name: "postgres-advisory", Features: Servers | Switchover, Expiry: 60 * s, Unsafe: restarts, Start: postgresWith("advisory")},
+		quorum,
+		quorum.usedBy("redsync", func(d *Deployment) string { return storeURL("redsync", d.Nodes...) }),
+		sentinel,
+		sentinel.usedBy("rueidislock", func(d *Deployment) string { return storeURL("rueidislock", d.Gateways...) + "?master=mymaster" }),
+		acknowledged,
+		{Name: "redis-cluster", Features: primary | Slots, Expiry: 20 * s, Failover: 22 * s, Unsafe: forward, Start: startRedisCluster},
+		{Name: "sqlite", Expiry: 10 * s, Start: startSQLite},
+	}
+}
+
+// usedBy returns the same store with another library's clients.
+func (s Store) usedBy(library string, url func(*Deployment) string) Store {
+	start := s.Start
+	s.Name, s.Peer = library, true
+	s.Start = func(e *Env) *Deployment {
+		d := start(e)
+		d.URLs = []string{url(d)}
+		return d
+	}
+	return s
+}
+
+func startSQLite(e *Env) *Deployment {
+	return &Deployment{URLs: []string{"sqlite://" + filepath.Join(e.Dir, "sqlite", "locks.db")}, Settle: func() {}}
+}

@@ -1,0 +1,134 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/go-dlm/dlm/internal/verify"
+	"github.com/go-dlm/dlm/tests/chaos/deploy"
+	"github.com/go-dlm/dlm/tests/chaos/fault"
+	"github.com/go-dlm/dlm/tests/chaos/network"
+)
+
+const (
+	// jobVariable passes a job to its process.
+	jobVariable = "DLM_CHAOS_JOB"
+	// self is this program, even after a rebuild has replaced its file.
+	self = "/proc/self/exe"
+
+	acquisitionsPerSecond = 10
+	connectTimeout        = 2 * time.Minute
+)
+
+// job is one run, as the process in its namespace sees it.
+type job struct {
+	Spec spec
+	// Dir receives the results. Programs has the built servers. Temp is on disk,
+	// because a memory file system may refuse to load the clock library.
+	Dir, Programs, Temp string
+}
+
+func runJob(ctx context.Context, encoded string) error {
+	log.SetFlags(log.Ltime | log.Lmicroseconds)
+	var j job
+	if err := json.Unmarshal([]byte(encoded), &j); err != nil {
+		return fmt.Errorf("%s: %w", jobVariable, err)
+	}
+	r, err := j.Spec.plan()
+	if err != nil {
+		return err
+	}
+	net, err := network.Open()
+	if err != nil {
+		return err
+	}
+	env, err := deploy.NewEnv(net, j.Temp, j.Programs)
+	if err != nil {
+		return err
+	}
+	defer env.Close()
+	defer j.saveServerLogs(env)
+	target, err := r.start(ctx, env)
+	if err != nil {
+		return err
+	}
+	fmt.Println("started") // for the supervisor
+	history, err := r.record(ctx, target)
+	return saveResult(j.Dir, r.spec, history, err)
+}
+
+// start starts the servers and the clients.
+func (r run) start(ctx context.Context, env *deploy.Env) (fault.Target, error) {
+	target := fault.Target{Env: env, Store: r.store}
+	err := deploy.Retry(func() {
+		env.Close() // what an earlier attempt left
+		target.Deployment = r.store.Start(env)
+		target.Settle()
+	})
+	if err != nil {
+		return target, err
+	}
+	urls := target.URLs
+	if r.Fault == fault.OneDown {
+		urls = urls[:1] // a client whose only node is down says nothing about availability
+	}
+	log.Printf("starting clients on %s", strings.Join(urls, " "))
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	target.Workload, err = verify.Start(ctx, verify.Config{
+		Store: r.Store, Seed: r.Seed, Clients: fault.Clients, TTL: deploy.TTL, Rate: acquisitionsPerSecond,
+		URL: func(client int) string { return urls[client%len(urls)] },
+		Command: func(client int) *exec.Cmd {
+			cmd := exec.Command(self)
+			cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+			cmd.Err = env.Network.Attach(cmd, fault.ClientHost(client))
+			return cmd
+		},
+	})
+	return target, err
+}
+
+// record injects the faults and returns the history. After an error, the history
+// is incomplete, and the clients run until this process exits.
+func (r run) record(ctx context.Context, target fault.Target) (verify.History, error) {
+	done := make(chan error, 1)
+	go func() {
+		end := time.After(r.Duration)
+		err := target.Run(r.steps)
+		if err == nil {
+			<-end
+			log.Print("waiting for the keys to become free")
+			target.Workload.Finish(ctx)
+		}
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		return target.Workload.History(), err
+	case <-ctx.Done():
+		return target.Workload.History(), errors.New("the run was interrupted or took too long")
+	}
+}
+
+func (j job) saveServerLogs(env *deploy.Env) {
+	for port, path := range env.Logs() {
+		text, err := os.ReadFile(path)
+		if err == nil {
+			err = os.WriteFile(filepath.Join(j.Dir, fmt.Sprintf("server-%d.log", port)), text, 0o644)
+		}
+		if err != nil {
+			log.Print(err)
+		}
+	}
+}
