@@ -15,8 +15,13 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
+	"github.com/go-dlm/dlm/backends/pglock/internal/advisory"
+	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
+
+const pkg = pgsql.Package
 
 // Problem is what is wrong with a server, or with how it is reached.
 type Problem string
@@ -26,7 +31,7 @@ const (
 	// ProblemAuth: user or password are wrong or missing, or the server does not
 	// let this user in from here.
 	ProblemAuth Problem = "authentication"
-	// ProblemPermission: the user lacks a right, which the error names.
+	// ProblemPermission: the user lacks a privilege, which the error names.
 	ProblemPermission Problem = "permission"
 	// ProblemDatabase: there is no such database.
 	ProblemDatabase Problem = "database"
@@ -72,102 +77,93 @@ type ServerError struct {
 }
 
 func (e *ServerError) Error() string {
-	s := "pglock: " + string(e.Problem)
-	if e.Detail != "" {
-		s += ": " + e.Detail
-	}
-	if e.Err != nil {
-		s += ": " + e.Err.Error()
-	}
-	return s
+	return pkg.Message(string(e.Problem), e.Detail, e.Err)
 }
 
 // Unwrap returns what the client or the server said.
 func (e *ServerError) Unwrap() error { return e.Err }
 
-// is says whether err is a ServerError of this problem.
-func is(err error, p Problem) bool {
-	e, ok := errors.AsType[*ServerError](err)
-	return ok && e.Problem == p
-}
-
-// problem makes a ServerError that repeating the call does not mend.
-func problem(p Problem, err error, format string, args ...any) error {
-	return fmt.Errorf("%w: %w", driver.ErrInvalid, &ServerError{Problem: p, Detail: fmt.Sprintf(format, args...), Err: err})
-}
-
-// passing makes a ServerError that may pass by itself.
-func passing(p Problem, err error, format string, args ...any) error {
-	return fmt.Errorf("%w: %w", driver.ErrNotApplied, &ServerError{Problem: p, Detail: fmt.Sprintf(format, args...), Err: err})
-}
-
-// unsentError says that a call failed before anything was sent for it.
-type unsentError struct{ error }
-
-func (e unsentError) Unwrap() error { return e.error }
-
-// SQLSTATEs that are looked at.
-const (
-	stateIsolation  = "DL001" // of our own functions
-	stateCollision  = "DL003" // of schema.sql
-	stateNoColumn   = "42703"
-	stateNoMemory   = "53200"
-	stateReadOnly   = "25006"
-	stateNoPrepared = "26000"
-	statePrepared   = "42P05"
-	stateNoTable    = "42P01"
-	stateNoSchema   = "3F000"
-	stateNoFunction = "42883"
-	stateNoRight    = "42501"
-	stateNoDatabase = "3D000"
-	stateUnknown    = "40003" // whether the statement was completed
-	stateProtocol   = "08P01"
-)
-
-// state returns the SQLSTATE of what the server has said, or "". All drivers
-// for database/sql that are in use tell it in this way.
-func state(err error) string {
-	if e, ok := errors.AsType[interface {
-		error
-		SQLState() string
-	}](err); ok {
-		return e.SQLState()
+// problemOf returns the problem of a ServerError, or "".
+func problemOf(err error) Problem {
+	if e, ok := errors.AsType[*ServerError](err); ok {
+		return e.Problem
 	}
 	return ""
 }
 
-// classify says of a failed call whether it certainly had no effect, and of what
-// kind the failure is. A statement is a transaction, or the only one of it, so
-// what the server refuses is rolled back.
-func (o *Options) classify(err error) error {
-	if err == nil {
-		return nil
+// reason returns the message of the underlying error.
+func reason(err error) string {
+	if e, ok := errors.AsType[*ServerError](err); ok && e.Err != nil {
+		err = e.Err
 	}
-	if errors.Is(err, driver.ErrNotApplied) || errors.Is(err, driver.ErrInvalid) || errors.Is(err, driver.ErrClosed) {
+	return pgsql.Message(err)
+}
+
+// problem makes a ServerError that a retry cannot fix.
+func problem(p Problem, err error, format string, args ...any) error {
+	return fmt.Errorf("%w: %w", driver.ErrInvalid, &ServerError{Problem: p, Detail: fmt.Sprintf(format, args...), Err: err})
+}
+
+// transientProblem makes a ServerError that a retry may fix.
+func transientProblem(p Problem, err error, format string, args ...any) error {
+	return fmt.Errorf("%w: %w", driver.ErrNotApplied, &ServerError{Problem: p, Detail: fmt.Sprintf(format, args...), Err: err})
+}
+
+// SQLSTATEs that need special handling.
+const (
+	stateIsolation   = "DL001" // of our own functions
+	stateCollision   = "DL003" // of schema.sql
+	stateNoColumn    = "42703"
+	stateNoMemory    = "53200"
+	stateNoObject    = "42704"
+	stateLockTimeout = "55P03"
+	stateNoPrepared  = "26000"
+	statePrepared    = "42P05"
+	stateNoTable     = "42P01"
+	stateNoSchema    = "3F000"
+	stateNoFunction  = "42883"
+	stateNoPrivilege = "42501"
+	stateNoDatabase  = "3D000"
+	stateUnknown     = "40003" // whether the statement was completed
+	stateProtocol    = "08P01"
+)
+
+// classify names the cause of a failure, and marks it if it had no effect. Each
+// statement is a transaction, so one that the server rejects is rolled back.
+func (o *Options) classify(err error) error {
+	if err == nil || storeerr.HadNoEffect(err) {
 		return err
+	}
+	if evidence, ok := errors.AsType[advisory.PoolingError](err); ok {
+		return problem(ProblemPooling, nil, "%s: advisory locks do not work through a pooler in transaction mode; "+
+			"connect directly, or use session pooling", evidence)
 	}
 	// Not driver.ErrBadConn: there are drivers that return it for a connection
 	// that has broken under a statement.
-	unsent := errors.As(err, new(unsentError)) || pgconn.SafeToRetry(err) || errors.As(err, new(*pgconn.ConnectError))
-	code := state(err)
+	unsent := errors.As(err, new(pgsql.UnsentError)) || pgconn.SafeToRetry(err) || errors.As(err, new(*pgconn.ConnectError))
+	code := pgsql.State(err)
 	if serverGone(err) {
 		err = &driver.UnreachableError{Err: err}
 	}
 	switch {
 	case strings.HasPrefix(code, "28"):
 		return problem(ProblemAuth, err, "")
+	case unknownParameter(err):
+		return pkg.Invalidf("unknown connection parameter: %w", err)
 	case code == stateNoDatabase:
 		return problem(ProblemDatabase, err, "")
-	case code == stateNoRight:
+	case code == stateNoPrivilege:
 		return problem(ProblemPermission, err, "%s", grantHint)
 	case code == stateNoTable, code == stateNoSchema, code == stateNoFunction:
 		return o.noSchema(err)
-	case code == stateReadOnly:
+	case errors.Is(err, pgsql.ErrReadOnly):
+		return readOnlyError(nil)
+	case code == pgsql.StateReadOnly:
 		return readOnlyError(err)
 	case code == stateNoMemory:
 		return fmt.Errorf("%w: pglock: %w; if the server's lock table is full, raise max_locks_per_transaction", driver.ErrNotApplied, err)
 	case code == stateNoPrepared, code == statePrepared:
-		return passing(ProblemPooling, err, "connections go through a pooler that does not support prepared statements; "+
+		return transientProblem(ProblemPooling, err, "connections go through a pooler that does not support prepared statements; "+
 			"with pgx through database/sql add default_query_exec_mode=exec to the URL")
 	case code == "57P01", code == "57P02":
 		// The server ends the session. It may say so to a statement that has
@@ -185,21 +181,20 @@ func (o *Options) classify(err error) error {
 // serverGone reports whether the server closed the connection, is shutting down or
 // is starting up.
 func serverGone(err error) bool {
-	code := state(err)
+	code := pgsql.State(err)
 	return code == "57P01" || code == "57P02" || code == "57P03" || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) ||
 		errors.Is(err, pgconn.ErrConnClosed) || errors.Is(err, sqldriver.ErrBadConn)
 }
 
 func readOnlyError(err error) error {
-	return passing(ProblemReadOnly, err, "the server is a standby, or default_transaction_read_only is on")
+	return transientProblem(ProblemReadOnly, err, "the server is a standby, or default_transaction_read_only is on")
 }
 
-// notApplied marks the failure of a step that precedes the actual request.
-func notApplied(err error) error {
-	if errors.Is(err, driver.ErrInvalid) || errors.Is(err, driver.ErrNotApplied) || errors.Is(err, driver.ErrClosed) {
-		return err
-	}
-	return fmt.Errorf("%w: %w", driver.ErrNotApplied, err)
+// unknownParameter reports whether the server or PgBouncer rejected a startup parameter.
+// pgx sends every name in a URL that it does not know as one.
+func unknownParameter(err error) bool {
+	return errors.As(err, new(*pgconn.ConnectError)) &&
+		(pgsql.State(err) == stateNoObject || pgsql.State(err) == stateProtocol && strings.Contains(err.Error(), "unsupported startup parameter"))
 }
 
 // classifyUnsent says of what kind a failure is by which nothing was sent.
@@ -243,12 +238,12 @@ func notPostgres(err error) bool {
 		strings.Contains(text, "invalid length of") || strings.Contains(text, "invalid body length")
 }
 
-// ended returns the error of the context if a failure comes of its end, or nil.
-func ended(ctx context.Context, err error) error {
+// contextError returns the context's error if it has ended or caused err, or nil.
+func contextError(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	// The time-out of a connection attempt can be a moment earlier than that of
+	// The timeout of a connection attempt can be a moment earlier than that of
 	// the context that it was made of.
 	timeout, ok := errors.AsType[net.Error](err)
 	if deadline, bounded := ctx.Deadline(); ok && timeout.Timeout() && bounded && time.Until(deadline) < 20*time.Millisecond {

@@ -4,12 +4,11 @@ import (
 	"crypto/sha256"
 	"database/sql"
 	"encoding/hex"
-	"fmt"
 	"strings"
 	"time"
 	"unicode/utf8"
 
-	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
 )
 
 // Options configures a backend. Nil means the defaults, and so does the zero
@@ -69,11 +68,11 @@ func (o *Options) withDefaults() (Options, error) {
 	} {
 		switch {
 		case len(f.value) > f.most:
-			return opts, invalidf("Options.%s has %d bytes, must have at most %d", f.name, len(f.value), f.most)
+			return opts, pkg.Invalidf("Options.%s has %d bytes, must have at most %d", f.name, len(f.value), f.most)
 		case !utf8.ValidString(f.value) || strings.ContainsRune(f.value, 0):
-			return opts, invalidf("Options.%s is %q, must be UTF-8 without zero bytes", f.name, f.value)
+			return opts, pkg.Invalidf("Options.%s is %q, must be UTF-8 without zero bytes", f.name, f.value)
 		case strings.Contains(f.value, "$$"): // it stands in functions, which that ends
-			return opts, invalidf("Options.%s is %q, must not contain $$", f.name, f.value)
+			return opts, pkg.Invalidf("Options.%s is %q, must not contain $$", f.name, f.value)
 		}
 	}
 	for _, f := range []struct {
@@ -89,28 +88,20 @@ func (o *Options) withDefaults() (Options, error) {
 			*f.value = f.preset
 		}
 		if *f.value < f.least || *f.value > f.most {
-			return opts, invalidf("Options.%s is %v, must be between %v and %v", f.name, *f.value, f.least, f.most)
+			return opts, pkg.Invalidf("Options.%s is %v, must be between %v and %v", f.name, *f.value, f.least, f.most)
 		}
 	}
 	return opts, nil
 }
 
-func invalidf(format string, args ...any) error {
-	return fmt.Errorf("%w: pglock: "+format, append([]any{driver.ErrInvalid}, args...)...)
-}
-
-// quote makes a name an identifier of SQL.
-func quote(name string) string { return `"` + strings.ReplaceAll(name, `"`, `""`) + `"` }
-
 // name is the full name of a table or function.
-func (o *Options) name(of string) string { return quote(o.Schema) + "." + quote(o.Prefix+of) }
+func (o *Options) name(of string) string {
+	return pgsql.Quote(o.Schema) + "." + pgsql.Quote(o.Prefix+of)
+}
 
 // ticketLife is how long a ticket, or a grant that was handed over, lasts
 // unless its waiter is heard of again.
 func (o *Options) ticketLife() time.Duration { return o.LivenessWindow / 4 * 3 }
-
-// kept is for how long the row of a key is kept: tickets must not outlive it.
-func (o *Options) kept() int64 { return micros(max(o.KeepTokens, 2*o.LivenessWindow)) }
 
 // channel is the name on which a manager listens: an identifier of fixed length,
 // as those of PostgreSQL are cut at 63 bytes.
@@ -121,6 +112,3 @@ func (o *Options) channel(manager string) string {
 	sum := sha256.Sum256([]byte(o.Schema + "\x00" + o.Prefix + "\x00" + manager))
 	return "dlm_" + hex.EncodeToString(sum[:20])
 }
-
-// micros rounds up, so that nothing lasts shorter than it was promised to.
-func micros(d time.Duration) int64 { return int64((d + time.Microsecond - 1) / time.Microsecond) }

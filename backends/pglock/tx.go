@@ -23,10 +23,10 @@ import (
 // is as old as its first statement: lock first.
 func LockTx(ctx context.Context, tx pgx.Tx, key string) error {
 	if tx == nil {
-		return invalidf("tx is nil")
+		return pkg.Invalidf("tx is nil")
 	}
 	if key == "" {
-		return invalidf("key is empty")
+		return pkg.Invalidf("key is empty")
 	}
 	_, err := tx.Exec(ctx, "select pg_advisory_xact_lock($1::bigint)", pgx.QueryExecModeExec, lockNumber("dlm key "+key))
 	return err

@@ -44,7 +44,7 @@ func testPostgresSchema(t *testing.T, pg *servers.Postgres) {
 
 	pg.MustDo("postgres", "CREATE TABLE public.keys (id int)")
 	admin("schema=public").fails(t, 69, `"public"."keys" already exists`, "schema", "apply")
-	admin("shema=a").fails(t, 69, "shema", "ls")
+	admin("shema=a").fails(t, 64, "shema", "ls")
 	if out := admin("schema=b&create_schema=true").run(t, 0, "doctor"); !strings.Contains(out, "including doctor, creates") {
 		t.Errorf("doctor says %s", out)
 	}

@@ -449,7 +449,7 @@ func TestAdvisoryWakeUpIsNotLost(t *testing.T) {
 
 // Calls that meet share requests, in which each gets what it would get alone: free keys
 // are granted, held ones refused, and who waits for a key that is given up is woken.
-func TestAdvisoryCallsMeet(t *testing.T) {
+func TestAdvisoryBatches(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, nil)
 	a, b := r.advisory(r.pool(""), nil), r.advisory(r.pool(""), nil)

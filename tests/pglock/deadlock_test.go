@@ -174,9 +174,9 @@ func TestDeadlockOlderClient(t *testing.T) {
 
 func hexed(s string) string { return fmt.Sprintf("%x", s) }
 
-// Many take keys that are simply free at the same time, in company: their party is
+// Many take keys that are simply free at the same time, in batches: their party is
 // known all the same.
-func TestDeadlockInCompany(t *testing.T) {
+func TestDeadlockInBatch(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, nil)
 	b := r.backend()

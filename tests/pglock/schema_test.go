@@ -12,6 +12,7 @@ import (
 	"github.com/go-dlm/dlm/backends/pglock"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/tests/rig"
+	"github.com/go-dlm/dlm/tests/servers"
 )
 
 func TestGrantSQL(t *testing.T) {
@@ -110,5 +111,43 @@ func TestCheckNewerSchema(t *testing.T) {
 		_, err := b.Acquire(t.Context(), alone("k", "a"))
 		r.wantProblem(err, pglock.ProblemSchemaVersion, "upgrade dlm")
 		r.wantText(r.Finding(b, "schema").Fix, "upgrade dlm")
+	}
+}
+
+// The owner's CreateSchema updates indexes and function bodies within a version. For
+// other roles, and beside a backup, it succeeds without them.
+func TestCheckSchemaRevision(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, private)
+	grants, err := pglock.GrantSQL("app", nil)
+	r.Must(err)
+	r.s.MustDo("postgres", "drop index dlm.holds_key_expires; create role app login;"+grants)
+	app := newPool(t, r.s.URLFor("app", "", "postgres"), nil)
+	b := r.tables(app, nil)
+	lease := r.Granted(b, alone("k", "a"))
+	r.Must(pglock.CreateSchema(t.Context(), app, nil))
+	backup := r.begin("lock table dlm.keys in access share mode")
+	r.Must(pglock.CreateSchema(t.Context(), r.pool(""), nil))
+	r.wantText(r.Finding(b, "schema").Detail, "dlm schema apply")
+
+	r.Must(backup.Rollback(t.Context()))
+	r.Must(pglock.CreateSchema(t.Context(), r.pool(""), nil))
+	if detail := r.Finding(b, "schema").Detail; strings.Contains(detail, "apply") {
+		t.Errorf("after the update: %s", detail)
+	}
+	r.Must(b.Release(t.Context(), lease))
+}
+
+func TestCheckUnknownParameter(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, nil)
+	for _, base := range []string{r.s.URL("postgres"), servers.StartPgBouncer(t, r.s, "session", 2).URL("postgres")} {
+		for _, b := range r.bothModes(newPool(t, base+"&shema=a", nil)) {
+			_, err := b.Acquire(t.Context(), alone("k", "a"))
+			if !errors.Is(err, driver.ErrInvalid) || errors.Is(err, driver.ErrNotApplied) || errors.As(err, new(*pglock.ServerError)) {
+				t.Errorf("%T: got %v, want an invalid argument", b, err)
+			}
+			expectFinding(t, findings(t, b), "connection", driver.SeverityCritical, "shema")
+		}
 	}
 }

@@ -1,0 +1,197 @@
+package pglock
+
+import (
+	"context"
+	"database/sql"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/driver/flow"
+	"github.com/go-dlm/dlm/internal/backend/batch"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
+	"github.com/go-dlm/dlm/internal/backend/task"
+)
+
+// backend is table mode over either kind of pool.
+type backend struct {
+	opts  Options
+	st    statements
+	tasks *task.Group
+	conns connSource
+	clock serverClock
+
+	verifying chan struct{} // a mutex for the first call
+	verified  atomic.Bool
+	// prepare is set if the connections reach the server without a pooler.
+	prepare atomic.Bool
+	// explicitTx is set if the default isolation level is not READ COMMITTED.
+	explicitTx atomic.Bool
+
+	// turns admits one acquire per key. Otherwise the holder's release would queue
+	// behind all waiters at the row lock.
+	turns    *flow.Turns
+	inFlight inFlight
+	acquires *batch.Sender[acquireCall, int64]
+	releases *batch.Sender[driver.Lease, bool]
+}
+
+// Backend keeps locks in tables, through a pgx pool. It is safe for concurrent use.
+type Backend struct {
+	backend
+	pool *pgxpool.Pool
+	// nextProbe is when Listen may test again whether a pooler passes notifications.
+	nextProbe atomic.Pointer[time.Time]
+}
+
+// DB keeps locks in tables, through any driver for database/sql. That has no
+// notifications, so waiters poll every [Options.PollInterval]. It is safe for
+// concurrent use.
+type DB struct {
+	backend
+	db *sql.DB
+}
+
+var (
+	_    driver.Notifier = (*Backend)(nil)
+	_, _ interface {
+		driver.Backend
+		driver.Inspector
+		driver.Forcer
+		driver.Downgrader
+		driver.MultiAcquirer
+		driver.Resizer
+		driver.Checker
+	} = (*Backend)(nil), (*DB)(nil)
+)
+
+// New returns a backend over a pool, which the caller closes. It does not contact
+// the server: the first call reports any problem with the setup. Renewals use a
+// separate connection with the pool's configuration, which Close closes.
+func New(pool *pgxpool.Pool, opts *Options) (*Backend, error) {
+	if pool == nil {
+		return nil, pkg.Invalidf("pool is nil")
+	}
+	o, err := opts.withDefaults()
+	if err != nil {
+		return nil, err
+	}
+	b := &Backend{pool: pool}
+	b.init(o, pgxConnector(pool))
+	b.conns.dedicated = renewalConnector(pool, b.tasks)
+	return b, nil
+}
+
+// NewDB is [New] for database/sql, with any driver that has parameters of the form
+// $1 and errors with a method SQLState, such as pgx/stdlib and lib/pq.
+func NewDB(db *sql.DB, opts *Options) (*DB, error) {
+	if db == nil {
+		return nil, pkg.Invalidf("db is nil")
+	}
+	o, err := opts.withDefaults()
+	if err != nil {
+		return nil, err
+	}
+	if o.RenewalDB == db {
+		return nil, pkg.Invalidf("Options.RenewalDB is db itself, must be a second *sql.DB")
+	}
+	b := &DB{db: db}
+	b.init(o, sqlConnector(db))
+	if o.RenewalDB != nil {
+		b.conns.dedicated = sqlConnector(o.RenewalDB)
+	}
+	return b, nil
+}
+
+// NewLockManager returns a manager over a pool, which the caller closes. A nil cfg
+// or nil opts mean the defaults.
+func NewLockManager(pool *pgxpool.Pool, cfg *dlm.LockConfig, opts *Options) (*dlm.Manager, error) {
+	b, err := New(pool, opts)
+	if err != nil {
+		return nil, err
+	}
+	return dlm.NewManager(b, cfg)
+}
+
+func (b *backend) init(o Options, pool connector) {
+	b.opts, b.st = o, o.statements()
+	b.tasks = task.NewGroup()
+	b.conns = connSource{opts: &b.opts, tasks: b.tasks, pool: pool, toRenewal: make(chan conn)}
+	b.verifying = make(chan struct{}, 1)
+	b.turns = flow.NewTurns(1)
+	b.initBatches()
+}
+
+// Properties implements [driver.Backend].
+func (b *backend) Properties() driver.Properties {
+	return driver.Properties{
+		Name:           "postgres",
+		Tokens:         driver.TokensStrict,
+		LivenessWindow: b.opts.LivenessWindow,
+		FairQueue:      true,
+		SharedMode:     true,
+		Permits:        true,
+		Downgrade:      true,
+		MultiAcquire:   true,
+		Resize:         true,
+		Deadlocks:      true,
+		PollInterval:   b.opts.PollInterval,
+	}
+}
+
+// Close implements [driver.Backend]. Pool and DB stay open.
+func (b *backend) Close() error {
+	b.tasks.Stop()
+	b.acquires.Close()
+	b.releases.Close()
+	b.tasks.Wait()
+	return nil
+}
+
+// enter begins a call. It verifies the server and the schema until that succeeds once.
+func (b *backend) enter(ctx context.Context) error {
+	if err := pgsql.Admit(ctx, b.tasks); err != nil || b.verified.Load() {
+		return err
+	}
+	select {
+	case b.verifying <- struct{}{}:
+		defer func() { <-b.verifying }()
+	case <-ctx.Done():
+		return pgsql.NotSent("the check of the server", ctx.Err())
+	}
+	if b.verified.Load() {
+		return nil
+	}
+	err := b.verify(ctx)
+	b.verified.Store(err == nil)
+	return storeerr.NotApplied(err)
+}
+
+func (b *backend) verify(ctx context.Context) error {
+	direct, isolation, err := b.probeSession(ctx)
+	if err != nil {
+		return err
+	}
+	b.prepare.Store(direct)
+	b.explicitTx.Store(isolation != "read committed")
+	if err := b.opts.verify(ctx, b.queryText, tablePrivileges); err != nil {
+		return err
+	}
+	return b.clock.refresh(ctx, b.queryText)
+}
+
+// probeSession detects a pooler by the process ID that it invents.
+func (b *backend) probeSession(ctx context.Context) (direct bool, isolation string, err error) {
+	c, err := b.conns.get(ctx)
+	if err != nil {
+		return false, "", err
+	}
+	pid := int64(c.pid())
+	row := pgsql.One(b.execOn(ctx, c, request{sql: "SELECT pg_backend_pid(), current_setting('default_transaction_isolation')"}))
+	direct, isolation = row.Int() == pid, row.Text()
+	return direct, isolation, row.Err
+}

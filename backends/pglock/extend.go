@@ -1,0 +1,39 @@
+package pglock
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
+)
+
+// Extend implements [driver.Backend].
+func (b *backend) Extend(ctx context.Context, batch []driver.Renewal) {
+	if len(batch) == 0 {
+		return
+	}
+	row := pgsql.One(b.sendRenewals(ctx, batch))
+	statuses := pgsql.Split(row.Text(), ",")
+	if row.Err != nil || len(statuses.Row) != len(batch) {
+		storeerr.FailAll(batch, cmp.Or(row.Err, pgsql.ErrUnexpected))
+		return
+	}
+	for i := range batch {
+		r := &batch[i]
+		r.Lease.Age, r.Err = 0, scanStatus(statuses, r.Lease)
+	}
+}
+
+func (b *backend) sendRenewals(ctx context.Context, batch []driver.Renewal) ([]pgsql.Row, error) {
+	if err := b.enter(ctx); err != nil {
+		return nil, err
+	}
+	args := pgsql.Lists(batch, func(r driver.Renewal) []string { return append(leaseArgs(r.Lease), pgsql.Micros(r.Lease.TTL)) })
+	c, err := b.conns.getForRenewal(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return b.execOn(ctx, c, request{sql: b.st.extend, args: args})
+}

@@ -1,0 +1,149 @@
+package pglock
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
+)
+
+// abandonTimeout is how long a statement may outlive its caller.
+const abandonTimeout = 5 * time.Second
+
+// request is a statement with its parameters.
+type request struct {
+	sql  string
+	args []string
+	// acquires are the calls to which it may give a grant or a ticket. If there are any,
+	// the expiry time is added as the last parameter.
+	acquires []acquireCall
+}
+
+// query begins a call and runs one statement.
+func (b *backend) query(ctx context.Context, sql string, args ...string) ([]pgsql.Row, error) {
+	if err := b.enter(ctx); err != nil {
+		return nil, err
+	}
+	return b.exec(ctx, request{sql: sql, args: args})
+}
+
+// queryText is a [pgsql.Querier].
+func (b *backend) queryText(ctx context.Context, sql string) ([]pgsql.Row, error) {
+	return b.exec(ctx, request{sql: sql})
+}
+
+func (b *backend) exec(ctx context.Context, req request) ([]pgsql.Row, error) {
+	c, err := b.conns.get(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return b.execOn(ctx, c, req)
+}
+
+// execOn runs a request and releases the connection. If ctx ends, the statement goes on
+// for abandonTimeout. Cancelling it would close the connection, and the server could
+// still run an acquire after its withdrawal.
+func (b *backend) execOn(ctx context.Context, c conn, req request) ([]pgsql.Row, error) {
+	finish, err := b.inFlight.begin(req.acquires)
+	if err != nil {
+		c.release()
+		return nil, err
+	}
+	detached, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	var rows []pgsql.Row
+	go func() {
+		defer cancel()
+		defer finish()
+		rows, err = b.roundTrip(detached, c, req)
+	}()
+	select {
+	case <-detached.Done():
+		return rows, err
+	case <-ctx.Done():
+	}
+	go func() {
+		defer cancel()
+		select {
+		case <-detached.Done():
+		case <-b.tasks.Context().Done():
+		case <-time.After(abandonTimeout):
+		}
+	}()
+	return nil, pgsql.NoResponse(ctx)
+}
+
+func (b *backend) roundTrip(ctx context.Context, c conn, req request) (rows []pgsql.Row, err error) {
+	defer c.release()
+	defer pkg.Recover(&err)
+	if len(req.acquires) > 0 {
+		req.args = append(req.args, b.clock.expiry())
+	}
+	mode := queryMode{prepare: len(req.args) > 0 && b.prepare.Load(), explicitTx: b.explicitTx.Load()}
+	rows, err = c.query(ctx, mode, req.sql, req.args)
+	if pgsql.State(err) == stateIsolation {
+		b.explicitTx.Store(true)
+		mode.explicitTx = true
+		rows, err = c.query(ctx, mode, req.sql, req.args)
+	}
+	switch pgsql.State(err) {
+	case pgsql.StateReadOnly:
+		c.discard() // after a switchover, only a new connection reaches the new primary
+	case stateNoPrepared, statePrepared:
+		b.prepare.Store(false) // something resets the sessions
+	}
+	return rows, b.opts.classify(err)
+}
+
+// inFlight tracks running acquire statements, so that no withdrawal overtakes one. There
+// is at most one for each connection.
+type inFlight struct {
+	mu      sync.Mutex
+	running map[chan struct{}][]acquireCall // each channel is closed when its statement ends
+}
+
+// begin registers a statement. It fails if a caller has left, because its withdrawal may
+// already have passed await.
+func (f *inFlight) begin(calls []acquireCall) (finish func(), err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, c := range calls {
+		if err := c.ctx.Err(); err != nil {
+			return nil, storeerr.NotApplied(err)
+		}
+	}
+	if f.running == nil {
+		f.running = make(map[chan struct{}][]acquireCall)
+	}
+	done := make(chan struct{})
+	f.running[done] = calls
+	return func() {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		delete(f.running, done)
+		close(done)
+	}, nil
+}
+
+// await waits for the statements that may give the lease's owner its key.
+func (f *inFlight) await(ctx context.Context, lease driver.Lease) error {
+	var earlier []chan struct{}
+	f.mu.Lock()
+	for done, calls := range f.running {
+		if slices.ContainsFunc(calls, func(c acquireCall) bool { return c.Owner == lease.Owner && c.Key == lease.Key }) {
+			earlier = append(earlier, done)
+		}
+	}
+	f.mu.Unlock()
+	for _, done := range earlier {
+		select {
+		case <-done:
+		case <-ctx.Done():
+			return pgsql.NotSent("the response to an earlier request", ctx.Err())
+		}
+	}
+	return nil
+}

@@ -1,0 +1,160 @@
+package pglock
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
+	"github.com/go-dlm/dlm/internal/backend/task"
+)
+
+const (
+	// maxDedicatedWait bounds the wait for a dedicated renewal connection.
+	maxDedicatedWait = time.Second
+	// reserveTimeout is how long a connection is reserved for the retry of a renewal.
+	reserveTimeout = time.Second
+
+	renewalDBHint = "set pglock.Options.RenewalDB to a second *sql.DB, or use pglock.New with a pgx pool"
+)
+
+// conn is a connection borrowed from a pool, for one goroutine.
+type conn interface {
+	query(ctx context.Context, mode queryMode, sql string, args []string) ([]pgsql.Row, error)
+	// script runs several statements without parameters.
+	script(ctx context.Context, sql string) error
+	// pid is the process ID reported at login, or 0 if the driver hides it.
+	pid() uint32
+	// discard closes the connection, so that release does not return it to the pool.
+	discard()
+	release()
+}
+
+type queryMode struct {
+	prepare    bool // the statement may be prepared
+	explicitTx bool // it needs a READ COMMITTED transaction around it
+}
+
+// connector borrows a connection from a pool.
+type connector func(context.Context) (conn, error)
+
+// connSource provides connections, and gives renewals priority.
+type connSource struct {
+	opts      *Options
+	tasks     *task.Group
+	pool      connector // the application's
+	dedicated connector // only for renewals; may be nil
+	// toRenewal passes a connection from another request to a renewal that waits.
+	toRenewal chan conn
+	reserving atomic.Bool
+}
+
+// get returns a connection of the application's pool, after any renewal that waits.
+func (s *connSource) get(ctx context.Context) (conn, error) {
+	for {
+		c, err := s.borrow(ctx, s.pool)
+		if err != nil {
+			return nil, err
+		}
+		select {
+		case s.toRenewal <- c:
+		default:
+			return c, nil
+		}
+	}
+}
+
+func (s *connSource) borrow(ctx context.Context, connect connector) (c conn, err error) {
+	func() {
+		defer pkg.Recover(&err) // the pool runs the user's hooks
+		c, err = connect(ctx)
+	}()
+	if cause := contextError(ctx, err); cause != nil {
+		if err == nil {
+			c.release()
+		}
+		return nil, pgsql.NotSent("a connection", cause)
+	}
+	if err != nil {
+		return nil, s.opts.classify(pgsql.UnsentError{Err: err})
+	}
+	return c, nil
+}
+
+// getForRenewal returns a dedicated connection. If there is none, for example because
+// the server accepts no more clients, it uses the application's pool.
+func (s *connSource) getForRenewal(ctx context.Context) (conn, error) {
+	c, dedicatedErr := s.getDedicated(ctx)
+	if dedicatedErr == nil {
+		return c, nil
+	}
+	c, err := s.getFirst(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("%w (no dedicated renewal connection: %s)", err, reason(dedicatedErr))
+	}
+	return c, nil
+}
+
+// getDedicated leaves most of the context's time for the fallback.
+func (s *connSource) getDedicated(ctx context.Context) (conn, error) {
+	if s.dedicated == nil {
+		return nil, errors.New("renewals share the application's database/sql pool; " + renewalDBHint)
+	}
+	wait := maxDedicatedWait
+	if deadline, ok := ctx.Deadline(); ok {
+		wait = min(wait, time.Until(deadline)/3)
+	}
+	ctx, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+	return s.borrow(ctx, s.dedicated)
+}
+
+// getFirst goes ahead of the backend's other requests, which can be stuck behind a
+// locked row for longer than a lease lasts.
+func (s *connSource) getFirst(ctx context.Context) (c conn, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	borrowed, failed := make(chan conn), make(chan error, 1)
+	go func() {
+		c, err := s.borrow(ctx, s.pool)
+		if err != nil {
+			failed <- err
+			return
+		}
+		offer(ctx, c, borrowed)
+	}()
+	select {
+	case c = <-borrowed:
+	case c = <-s.toRenewal:
+	case err = <-failed:
+	case <-ctx.Done():
+		err = pgsql.NotSent("a connection", ctx.Err())
+	}
+	if errors.Is(err, context.DeadlineExceeded) && s.reserving.CompareAndSwap(false, true) {
+		s.tasks.Go(s.reserve)
+	}
+	return c, err
+}
+
+// reserve keeps the next free connection for the retry of a renewal that timed out.
+func (s *connSource) reserve() {
+	defer s.reserving.Store(false)
+	ctx, cancel := context.WithTimeout(s.tasks.Context(), reserveTimeout)
+	defer cancel()
+	select {
+	case c := <-s.toRenewal:
+		offer(ctx, c, s.toRenewal)
+	case <-ctx.Done():
+	}
+}
+
+// offer sends a connection, or releases it when ctx ends.
+func offer(ctx context.Context, c conn, to chan<- conn) {
+	select {
+	case to <- c:
+	case <-ctx.Done():
+		c.release()
+	}
+}

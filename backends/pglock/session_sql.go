@@ -1,0 +1,85 @@
+package pglock
+
+import (
+	"context"
+	"database/sql"
+	sqldriver "database/sql/driver"
+	"errors"
+	"fmt"
+
+	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
+	"github.com/go-dlm/dlm/driver"
+)
+
+// sqlConn is a connection of any driver for database/sql.
+type sqlConn struct{ conn *sql.Conn }
+
+func sqlConnector(db *sql.DB) connector {
+	return func(ctx context.Context) (conn, error) {
+		c, err := db.Conn(ctx)
+		if err != nil && err.Error() == "sql: database is closed" {
+			err = fmt.Errorf("%w: pglock: %w", driver.ErrClosed, err)
+		}
+		return sqlConn{c}, err
+	}
+}
+
+func (c sqlConn) pid() uint32 { return 0 }
+func (c sqlConn) release()    { _ = c.conn.Close() } // fails only if already closed
+
+func (c sqlConn) discard() {
+	_ = c.conn.Raw(func(any) error { return sqldriver.ErrBadConn }) // returns that error
+}
+
+func (c sqlConn) script(ctx context.Context, text string) error {
+	_, err := c.conn.ExecContext(ctx, text)
+	return err
+}
+
+func (c sqlConn) query(ctx context.Context, mode queryMode, text string, args []string) ([]pgsql.Row, error) {
+	values := make([]any, len(args))
+	for i, arg := range args {
+		values[i] = arg
+	}
+	if !mode.explicitTx {
+		return readRows(c.conn.QueryContext(ctx, text, values...))
+	}
+	tx, err := c.conn.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
+	if err != nil {
+		return nil, pgsql.UnsentError{Err: err}
+	}
+	rows, err := readRows(tx.QueryContext(ctx, text, values...))
+	if err != nil {
+		_ = tx.Rollback() // nothing is committed in any case
+		return nil, err
+	}
+	if err = tx.Commit(); err != nil && pgsql.State(err) == "" {
+		// Not wrapped: some drivers report a broken connection as if nothing had been sent.
+		return nil, fmt.Errorf("committing: %v", err)
+	}
+	return rows, err
+}
+
+func readRows(r *sql.Rows, err error) ([]pgsql.Row, error) {
+	if err != nil {
+		return nil, err
+	}
+	defer r.Close()
+	columns, err := r.Columns()
+	if err != nil {
+		return nil, err
+	}
+	var rows []pgsql.Row
+	for r.Next() {
+		cells := make(pgsql.Row, len(columns))
+		into := make([]any, len(columns))
+		for i := range cells {
+			into[i] = &cells[i]
+		}
+		if err := r.Scan(into...); err != nil {
+			return nil, err
+		}
+		rows = append(rows, cells)
+	}
+	return rows, errors.Join(r.Err(), r.Close())
+}

@@ -1,0 +1,53 @@
+-- Renews grants in key order. Returns a status for each, as release_v1 does, in the
+-- order of the arguments.
+CREATE OR REPLACE FUNCTION dlm.extend_v1(
+	p_keys text[], p_owners text[], p_tokens text[], p_ttls text[], p_kept bigint
+) RETURNS int[] LANGUAGE plpgsql SET enable_seqscan = off SET enable_bitmapscan = off SET lock_timeout = '4s' AS $$
+DECLARE
+	r       record;
+	k       dlm.keys;
+	t       bigint := (date_part('epoch', clock_timestamp()) * 1000000)::bigint;
+	answers int[] := array_fill(0, ARRAY[cardinality(p_keys)]);
+	unsaved dlm.keys; -- a key with many holders is saved once, after the last of them
+BEGIN
+	PERFORM dlm.isolation_v1();
+	FOR r IN
+		SELECT decode(u.key, 'hex') AS key, decode(u.owner, 'hex') AS owner, u.token::bigint AS token, u.ttl::bigint AS ttl, u.n
+		FROM unnest(p_keys, p_owners, p_tokens, p_ttls) WITH ORDINALITY AS u(key, owner, token, ttl, n) ORDER BY 1, 5
+	LOOP
+		IF unsaved.key <> r.key THEN
+			PERFORM dlm.save_v1(unsaved, unsaved, t, p_kept);
+			unsaved := NULL;
+		END IF;
+		UPDATE dlm.keys x SET
+			ttl = CASE WHEN t + r.ttl >= least(x.expires, t + x.ttl) THEN r.ttl ELSE x.ttl END,
+			expires = greatest(t + r.ttl, least(x.expires, t + x.ttl)),
+			stays = dlm.stays_v1(x.stays, t, greatest(r.ttl, least(x.expires - t, x.ttl)) + p_kept)
+		WHERE x.key = r.key AND x.owner = r.owner AND x.token = r.token AND x.expires > t;
+		IF FOUND THEN
+			answers[r.n] := 1;
+			CONTINUE;
+		END IF;
+		SELECT * INTO k FROM dlm.keys x WHERE x.key = r.key FOR UPDATE;
+		IF NOT FOUND THEN
+			CONTINUE;
+		ELSIF k.owner IS NOT NULL AND k.expires > t THEN
+			answers[r.n] := 2;
+		ELSIF k.many THEN
+			UPDATE dlm.holds x SET
+				ttl = CASE WHEN t + r.ttl >= least(x.expires, t + x.ttl) THEN r.ttl ELSE x.ttl END,
+				expires = greatest(t + r.ttl, least(x.expires, t + x.ttl))
+			WHERE x.key = r.key AND x.owner = r.owner AND x.token = r.token AND x.expires > t;
+			IF FOUND THEN
+				answers[r.n] := 1;
+				unsaved := k;
+			ELSIF EXISTS (SELECT FROM dlm.holds x WHERE x.key = r.key AND x.expires > t) THEN
+				answers[r.n] := 2;
+			END IF;
+		END IF;
+	END LOOP;
+	IF unsaved.key IS NOT NULL THEN
+		PERFORM dlm.save_v1(unsaved, unsaved, t, p_kept);
+	END IF;
+	RETURN answers;
+END $$;

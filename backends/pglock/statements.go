@@ -1,0 +1,59 @@
+package pglock
+
+import (
+	"strings"
+
+	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
+	"github.com/go-dlm/dlm/driver"
+)
+
+// statements are the calls of the functions in sql/table.
+type statements struct {
+	acquire, acquireMany, acquireAll, resize, release, releaseMany, extend, downgrade, force, list string
+}
+
+// Statuses that the functions return.
+const (
+	statusGone = iota
+	statusOK
+	statusHeld
+	statusOtherLimit
+	statusOtherMode
+	statusDeadlock
+)
+
+func (o *Options) statements() statements {
+	const (
+		keyOwner = `decode($1, 'hex'), decode($2, 'hex')`
+		outcome  = `status, number, encode(holder, 'hex'), remaining`
+	)
+	call := func(columns, function string, args ...string) string {
+		return "SELECT " + columns + " FROM " + o.name(function) + "(" + strings.Join(args, ", ") + ") result"
+	}
+	// A key's row must outlive its tickets.
+	retention := pgsql.Micros(max(o.KeepTokens, 2*o.LivenessWindow))
+	acquireArgs := keyOwner + `, $3, $4, $6, $7, $8, ` + retention + `, decode(nullif($5, ''), 'hex')`
+	return statements{
+		acquire:     call(`place, ticket, `+outcome, "acquire_v2", acquireArgs) + unlessExpired(9),
+		resize:      call(`place, ticket, `+outcome, "resize_v1", acquireArgs, `$9`) + unlessExpired(10),
+		acquireMany: call(`place, token`, "acquire_many_v2", `$1, $2, $3, $4, $5`, retention) + unlessExpired(6),
+		acquireAll:  call(`place, `+outcome, "acquire_all_v1", `$1, $2, $3, $5, split_part($4, ',', 1)`, retention) + unlessExpired(6),
+		release:     call(`result`, "release_v1", keyOwner, `$3`, retention),
+		releaseMany: call(`result`, "release_many_v1", `$1, $2, $3`, retention),
+		downgrade:   call(`result`, "downgrade_v1", keyOwner, `$3`, retention),
+		extend: call(`array_to_string(result, ',')`, "extend_v1",
+			`string_to_array($1, ','), string_to_array($2, ','), string_to_array($3, ','), string_to_array($4, ',')`, retention),
+		force: call(`encode(owner, 'hex'), token, mode, ttl, held, remaining`, "force_v1", `decode($1, 'hex'), $2`, retention),
+		list:  call(`encode(key, 'hex'), what, permits, encode(owner, 'hex'), number, mode, ttl, age, remaining`, "list_v1", pgsql.RangeSQL),
+	}
+}
+
+// acquireArgs returns $1 to $5 of the statements that acquire.
+func (b *backend) acquireArgs(c acquireCall) []string {
+	return []string{pgsql.Hex(c.Key), pgsql.Hex(c.Owner), pgsql.Micros(c.TTL), b.opts.channel(c.Manager), pgsql.Hex(c.Party)}
+}
+
+// leaseArgs returns $1 to $3 of the statements that change a grant.
+func leaseArgs(l driver.Lease) []string {
+	return []string{pgsql.Hex(l.Key), pgsql.Hex(l.Owner), pgsql.Int(l.Token)}
+}

@@ -1,0 +1,143 @@
+package pglock
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/events"
+	"github.com/go-dlm/dlm/internal/backend/task"
+)
+
+const (
+	subscribeTimeout = 5 * time.Second
+	// probeTimeout bounds the delivery of a test notification through a pooler.
+	probeTimeout = 2 * time.Second
+	// probeInterval is the pause after a test notification did not arrive.
+	probeInterval = 10 * time.Minute
+	// pingInterval is the idle time before a ping, and the timeout of the ping.
+	pingInterval = 3 * time.Second
+)
+
+var errNoNotifications = errors.New("notifications do not pass through a pooler in transaction mode; " +
+	"waiters poll every Options.PollInterval")
+
+// Listen implements [driver.Notifier]. It opens a connection outside the pool.
+func (b *Backend) Listen(ctx context.Context, manager string, handle func(driver.Event)) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(b.tasks.Context(), cancel)()
+	err := pgsql.Admit(ctx, b.tasks)
+	if next := b.nextProbe.Load(); err == nil && next != nil {
+		err = task.Sleep(ctx, time.Until(*next))
+	}
+	if err == nil {
+		err = b.listen(ctx, b.opts.channel(manager), handle)
+	}
+	if b.tasks.Stopped() {
+		return driver.ErrClosed
+	}
+	return cmp.Or(ctx.Err(), b.opts.classify(err))
+}
+
+func (b *Backend) listen(ctx context.Context, channel string, handle func(driver.Event)) error {
+	setupCtx, cancel := context.WithTimeout(ctx, subscribeTimeout)
+	defer cancel()
+	c, err := pgsql.Dial(setupCtx, b.pool)
+	if err != nil {
+		return err
+	}
+	defer pgsql.Close(c)
+	if err := b.probePooler(setupCtx, c); err != nil {
+		return err
+	}
+	if _, err := pgsql.On(c)(setupCtx, "listen "+pgsql.Quote(channel)); err != nil {
+		return err
+	}
+	handle(driver.Event{Kind: driver.EventUp})
+	for {
+		n, err := nextNotification(ctx, c, pingInterval)
+		if err != nil {
+			return err
+		}
+		if n == nil {
+			if err := pingPrimary(ctx, c); err != nil {
+				return fmt.Errorf("checking the LISTEN connection: %w", err)
+			}
+		} else if event, ok := parseEvent(n.Payload); ok {
+			handle(event)
+		}
+	}
+}
+
+// nextNotification returns nil if none arrives in time.
+func nextNotification(ctx context.Context, c *pgx.Conn, timeout time.Duration) (*pgconn.Notification, error) {
+	waitCtx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	n, err := c.WaitForNotification(waitCtx)
+	if errors.Is(err, context.DeadlineExceeded) && !c.IsClosed() {
+		return nil, ctx.Err()
+	}
+	return n, err
+}
+
+// pingPrimary fails unless the server responds and is writable. After a switchover,
+// the old primary sends no more notifications.
+func pingPrimary(ctx context.Context, c *pgx.Conn) error {
+	ctx, cancel := context.WithTimeout(ctx, pingInterval)
+	defer cancel()
+	row := pgsql.One(pgsql.On(c)(ctx, "SHOW transaction_read_only"))
+	if row.Bool() {
+		return pgsql.ErrReadOnly
+	}
+	return row.Err
+}
+
+// probePooler fails if a pooler drops notifications. A connection would receive its own
+// even in transaction mode, so another one sends. The channel is random, because the
+// UNLISTEN may reach a different server session.
+func (b *Backend) probePooler(ctx context.Context, c *pgx.Conn) error {
+	query := pgsql.On(c)
+	if pid, err := query.Int(ctx, "select pg_backend_pid()"); err != nil || pid == int64(c.PgConn().PID()) {
+		return err
+	}
+	channel := "dlm_" + rand.Text()
+	if _, err := query(ctx, "listen "+pgsql.Quote(channel)); err != nil {
+		return err
+	}
+	defer func() { _, _ = query(ctx, "unlisten "+pgsql.Quote(channel)) }()
+	if _, err := b.queryText(ctx, "notify "+pgsql.Quote(channel)); err != nil {
+		return err
+	}
+	for {
+		switch n, err := nextNotification(ctx, c, probeTimeout); {
+		case err != nil:
+			return err
+		case n == nil:
+			b.nextProbe.Store(new(time.Now().Add(probeInterval)))
+			return errNoNotifications
+		case n.Channel == channel:
+			return nil
+		}
+	}
+}
+
+// parseEvent reads a payload of tell_v1.
+func parseEvent(payload string) (event driver.Event, ok bool) {
+	f := pgsql.Split(payload, " ")
+	kind, ticket := f.Text(), f.Int()
+	lease := driver.Lease{Token: f.Int(), TTL: f.Micros(), Mode: driver.Mode(f.Int()), Owner: f.Hex(), Key: f.Hex()}
+	ok = f.Err == nil && len(f.Row) == 0 && lease.Mode <= driver.Shared
+	if kind == "l" {
+		return events.Lost(lease.Key, lease.Owner, lease.Token, driver.ReasonGone), ok
+	}
+	return driver.Event{Kind: driver.EventGrant, Ticket: ticket, Lease: lease}, ok && kind == "g"
+}
