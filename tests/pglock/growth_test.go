@@ -45,6 +45,7 @@ func TestRowsReadStayFlat(t *testing.T) {
 		"extend_v1(array[encode('permits', 'hex')], array['00000064'], array['100'], array['1'], 1)",
 		"release_v1('permits', int4send(#), #, 1)",
 		"acquire_v2('permits', 'new#', 60000000, '', 0, 3001, 0, 1, null)",
+		"acquire_v2('permits', 'waits#', 60000000, '', 0, 3001, 60000000, 1, null)",
 		"acquire_v2('queue', 'refused', 60000000, '', 0, 1, 0, 1, null)",
 		"release_v1('queue', int4send(2000 + #), 0, 1)",
 		"release_v1(key, owner, token, 1) from dlm.keys where key = 'queue'",

@@ -123,8 +123,11 @@ BEGIN
 		number := 0;
 		place := 0;
 		IF mine.ticket IS NULL AND p_life > 0 THEN
-			k.last := dlm.number_v1(k.last, t);
-			mine.ticket := k.last;
+			mine.ticket := dlm.number_v1(k.last, t);
+			IF k.many AND k.since = k.last THEN
+				k.since := mine.ticket; -- the cached number of holders stays valid
+			END IF;
+			k.last := mine.ticket;
 			INSERT INTO dlm.tickets VALUES
 				(p_key, k.last, p_owner, p_mode, p_permits, p_ttl, t, p_life, t + p_life, t + 2 * p_life, p_manager, p_party);
 			IF NOT k.waiting THEN

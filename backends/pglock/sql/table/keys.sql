@@ -25,8 +25,8 @@ $$;
 -- remaining time of the others at their TTL.
 --
 -- It reads all rows in holds at most once a second, until k.expires. In between, k.token
--- is their number, and never too low. k.since equals k.last unless a function body that
--- does not maintain the number has made a grant.
+-- caches their number. While k.since equals k.last, that is never too low. A grant by an
+-- older function body changes only k.last, and so invalidates it.
 CREATE OR REPLACE FUNCTION dlm.open_v1(INOUT k dlm.keys, t bigint) LANGUAGE plpgsql AS $$
 DECLARE
 	expired bigint;
@@ -63,9 +63,6 @@ BEGIN
 		ends := k.expires;
 	ELSIF k.many THEN
 		SELECT max(h.expires) INTO ends FROM dlm.holds h WHERE h.key = k.key;
-		IF k.last <> before.last THEN
-			k.since := k.last;
-		END IF;
 	END IF;
 	k.stays := dlm.stays_v1(k.stays, t, greatest(ends - t, 0) + kept);
 	IF k IS DISTINCT FROM before THEN

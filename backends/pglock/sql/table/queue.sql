@@ -14,6 +14,9 @@ END $$;
 CREATE OR REPLACE FUNCTION dlm.admits_v1(k dlm.keys, mode int, permits int) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
+	IF k.many AND k.since <> k.last THEN -- possible during an upgrade
+		SELECT count(*) INTO k.token FROM dlm.holds h WHERE h.key = k.key;
+	END IF;
 	RETURN k.owner IS NULL AND (NOT k.many OR k.mode = mode AND (mode = 1 OR k.token < permits));
 END $$;
 
@@ -21,6 +24,8 @@ END $$;
 CREATE OR REPLACE FUNCTION dlm.grant_v2(
 	INOUT k dlm.keys, owner bytea, mode int, permits int, ttl bigint, manager text, party bytea, t bigint, ends bigint
 ) LANGUAGE plpgsql AS $$
+DECLARE
+	counted boolean := NOT k.many OR k.since = k.last;
 BEGIN
 	k.last := dlm.number_v1(k.last, t);
 	k.mode := mode;
@@ -39,6 +44,7 @@ BEGIN
 			k.expires := 0;
 		END IF;
 		k.token := k.token + 1;
+		k.since := CASE WHEN counted THEN k.last ELSE 0 END;
 		k.many := true;
 		INSERT INTO dlm.holds VALUES (k.key, owner, k.last, ttl, t, ends, manager, party);
 	END IF;
