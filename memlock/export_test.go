@@ -4,12 +4,12 @@ package memlock
 func Keys(b *Backend) int {
 	b.store.mu.Lock()
 	defer b.store.mu.Unlock()
-	return len(b.store.keys)
+	return b.store.table.Size().Keys
 }
 
 // Parties is how many parties the backend's store takes for waiting.
 func Parties(b *Backend) int {
 	b.store.mu.Lock()
 	defer b.store.mu.Unlock()
-	return len(b.store.waiting)
+	return b.store.table.Size().Parties
 }

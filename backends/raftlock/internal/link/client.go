@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/backends/raftlock/internal/wire"
+	"github.com/go-dlm/dlm/internal/backend/events"
 )
 
 // ErrBroken reports that the link ended.
@@ -24,9 +25,9 @@ type Client struct {
 	outbox    chan *pendingCall
 	lastID    atomic.Uint64
 
-	mu            sync.Mutex
-	pending       map[uint64]*pendingCall
-	subscriptions map[string]*subscription
+	mu      sync.Mutex
+	pending map[uint64]*pendingCall
+	events  events.Hub
 }
 
 type pendingCall struct {
@@ -48,7 +49,7 @@ func Run(conn net.Conn, timeout time.Duration, up func(*Client)) error {
 		conn: conn, broken: make(chan struct{}),
 		slots: make(chan struct{}, maxInFlight), readSlots: make(chan struct{}, maxInFlight),
 		outbox:  make(chan *pendingCall, maxInFlight),
-		pending: make(map[uint64]*pendingCall), subscriptions: make(map[string]*subscription),
+		pending: make(map[uint64]*pendingCall),
 	}
 	var writer sync.WaitGroup
 	writer.Go(c.writeCalls)
@@ -57,7 +58,7 @@ func Run(conn net.Conn, timeout time.Duration, up func(*Client)) error {
 		resp, err := readResponse(conn, reader, timeout)
 		if err != nil {
 			conn.Close()
-			close(c.broken)
+			c.markBroken()
 			writer.Wait()
 			return err
 		}
@@ -85,9 +86,7 @@ func (c *Client) dispatch(resp *Response) {
 		call.response <- resp
 	}
 	for _, e := range resp.events {
-		if s := c.subscriptions[e.Manager]; s != nil {
-			s.push(e.Event)
-		}
+		c.publish(e)
 	}
 }
 

@@ -63,8 +63,8 @@ func TestGoldenFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := (Stats{Index: 2, Locks: 3, Waiters: 2, Paused: 500 * time.Millisecond}); m.Stats() != want || m.token != 5000 {
-		t.Errorf("loaded %+v with token %d, want %+v with token 5000", m.Stats(), m.token, want)
+	if want := (Stats{Index: 2, Locks: 3, Waiters: 2, Paused: 500 * time.Millisecond}); m.Stats() != want || m.table.LastToken != 5000 {
+		t.Errorf("loaded %+v with token %d, want %+v with token 5000", m.Stats(), m.table.LastToken, want)
 	}
 }
 

@@ -1,6 +1,6 @@
 // Package state is the replicated state machine of raftlock. It is
 // deterministic: it reads no clock, and no result depends on the order of a map.
-// It implements the contract of package driver independently of memlock.
+// It adds log time, quotas, duplicate detection and snapshots to package lockrules.
 package state
 
 import (
@@ -8,9 +8,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/google/btree"
-
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/lockrules"
+	"github.com/go-dlm/dlm/internal/backend/memtable"
 )
 
 var (
@@ -23,10 +23,7 @@ var (
 	ErrStaleTerm = errors.New("entry was stamped in an earlier term")
 )
 
-const (
-	maxToken    = 1<<53 - 1
-	btreeDegree = 32
-)
+const maxToken = 1<<53 - 1
 
 // Result is the response to one [Op].
 type Result struct {
@@ -53,12 +50,10 @@ type Outcome struct {
 	Err     error // if not nil, the entry had no effect
 }
 
-// counters is the scalar part of the state.
+// counters is the scalar state outside the table.
 type counters struct {
 	index       uint64        // of the last entry
 	now         time.Duration // log time
-	token       int64         // last fencing token
-	ticket      int64         // last ticket number
 	endings     int64         // number of the last ending
 	pausedUntil time.Duration
 	longestTTL  time.Duration // highest Limits.TTL so far
@@ -68,14 +63,7 @@ type counters struct {
 type Machine struct {
 	counters
 	ended endedOwners
-
-	// Indexes over the records, maintained by insert and remove.
-	keys     map[string]*keyState
-	keyOrder *btree.BTreeG[string]
-	owners   map[ownerKey]*record
-	timers   *btree.BTreeG[*record]
-	parties  map[string]sorted // live tickets
-	grants   int
+	table *memtable.Table
 
 	// These belong to the entry that is being applied.
 	limits Limits
@@ -84,14 +72,7 @@ type Machine struct {
 
 // New returns an empty machine.
 func New() *Machine {
-	return &Machine{
-		ended:    endedOwners{latest: make(map[digest]ending)},
-		keys:     make(map[string]*keyState),
-		keyOrder: btree.NewOrderedG[string](btreeDegree),
-		owners:   make(map[ownerKey]*record),
-		timers:   btree.NewG(btreeDegree, func(a, b *record) bool { return byDue(a, b) < 0 }),
-		parties:  make(map[string]sorted),
-	}
+	return &Machine{ended: endedOwners{latest: make(map[digest]ending)}, table: memtable.New()}
 }
 
 // Apply applies a valid entry that the log holds at this index and term.
@@ -103,54 +84,18 @@ func (m *Machine) Apply(index, term uint64, e *Entry) Outcome {
 	m.limits, m.events = e.Limits, nil
 	m.longestTTL = max(m.longestTTL, e.Limits.TTL)
 	m.now = max(m.now, e.Time)
-	m.expire()
+	m.table.Expire(m.now)
+	step := &lockrules.Step{Table: m.table, Now: m.now, Quota: m, Notify: m.notify}
 	results := make([]Result, len(e.Ops))
 	for i := range e.Ops {
-		results[i] = m.applyOp(&e.Ops[i])
+		results[i] = m.applyOp(step, &e.Ops[i])
 	}
 	m.ended.trim(m.now)
 	return Outcome{Index: index, Results: results, Events: m.events}
 }
 
-func (m *Machine) applyOp(op *Op) Result {
-	switch op.Kind {
-	case Acquire, Resize, AcquireAll:
-		return m.applyAcquisition(op)
-	case Restore, Initialize:
-		if op.Kind == Restore || m.token == 0 {
-			m.token = max(m.token, op.Token, 1)
-			m.pausedUntil = max(m.pausedUntil, m.now+op.TTL)
-		}
-		return Result{}
-	}
-	k := m.openKey(op.Key)
-	defer m.closeKey(k)
-	switch op.Kind {
-	case Extend:
-		return Result{Err: m.extend(k, op)}
-	case Release:
-		return Result{Err: m.release(k, op)}
-	case Downgrade:
-		return Result{Err: m.downgrade(k, op)}
-	default:
-		return Result{Removed: m.forceRelease(k, op.Token)}
-	}
-}
-
-// expire removes the records that are due. A live ticket lapses first.
-func (m *Machine) expire() {
-	for {
-		r, ok := m.timers.Min()
-		if !ok || r.due() > m.now {
-			return
-		}
-		m.remove(r)
-		if r.status == waiting {
-			r.status = lapsed
-			m.insert(r)
-		}
-		m.closeKey(r.key)
-	}
+func (m *Machine) notify(manager string, e driver.Event) {
+	m.events = append(m.events, Event{Manager: manager, Event: e})
 }
 
 func (m *Machine) checkTTL(ttl time.Duration) error {
@@ -160,24 +105,24 @@ func (m *Machine) checkTTL(ttl time.Duration) error {
 	return nil
 }
 
-// checkRoom returns why n more grants cannot be made now, or nil.
-func (m *Machine) checkRoom(n int) error {
+// CheckGrants implements [lockrules.Quota].
+func (m *Machine) CheckGrants(n int) error {
 	switch {
 	case n == 0:
 		return nil
 	case m.now < m.pausedUntil:
 		return fmt.Errorf("%w, for another %v", ErrRestoring, (m.pausedUntil - m.now).Round(time.Millisecond))
-	case m.grants+n > m.limits.Locks:
+	case m.table.Size().Grants+n > m.limits.Locks:
 		return fmt.Errorf("%w: the limit is %d locks", ErrCapacity, m.limits.Locks)
-	case m.token > maxToken-int64(n):
+	case m.table.LastToken > maxToken-int64(n):
 		return fmt.Errorf("%w: fencing tokens have reached 2^53", ErrCapacity)
 	}
 	return nil
 }
 
-// checkWaiters returns an error if the present tickets and n more exceed the limit.
-func (m *Machine) checkWaiters(n int) error {
-	if len(m.owners)-m.grants+n > m.limits.Waiters {
+// CheckWaiters implements [lockrules.Quota].
+func (m *Machine) CheckWaiters(n int) error {
+	if m.table.Size().Tickets+n > m.limits.Waiters {
 		return fmt.Errorf("%w: the limit is %d waiters", ErrCapacity, m.limits.Waiters)
 	}
 	return nil

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/memtable"
 )
 
 var roomyLimits = Limits{TTL: time.Hour, Locks: 1 << 20, Waiters: 1 << 20}
@@ -67,11 +68,11 @@ func TestRefusalAtCapacityChangesNothing(t *testing.T) {
 	s.want(t, acquireAllOp("c", "x", "y"), ErrCapacity)
 	s.want(t, acquireOp("k", "holder"), nil)
 	s.want(t, acquireOp("k", "waiter"), driver.ErrHeld)
-	before := fmt.Sprint(s.Query(Query{Limit: 10}), len(s.keys))
+	before := fmt.Sprint(s.Query(Query{Limit: 10}), s.table.Size())
 	for _, op := range []Op{acquireOp("x", "c"), acquireOp("k", "c"), permitOp("p", "c", 3, 2)} {
 		s.want(t, op, ErrCapacity)
 	}
-	if after := fmt.Sprint(s.Query(Query{Limit: 10}), len(s.keys)); after != before {
+	if after := fmt.Sprint(s.Query(Query{Limit: 10}), s.table.Size()); after != before {
 		t.Fatalf("the state changed from %s to %s", before, after)
 	}
 	// Those who are in go on.
@@ -82,7 +83,7 @@ func TestRefusalAtCapacityChangesNothing(t *testing.T) {
 
 func TestTokensStayBelow2To53(t *testing.T) {
 	s := newStepper()
-	s.token = 1<<53 - 2
+	s.table.LastToken = 1<<53 - 2
 	s.want(t, acquireOp("a", "o"), nil)
 	s.want(t, acquireOp("b", "o"), ErrCapacity)
 }
@@ -109,8 +110,7 @@ func TestNothingIsKeptForever(t *testing.T) {
 	}
 	s.at = time.Hour
 	s.apply()
-	left := [...]int{len(s.keys), s.keyOrder.Len(), len(s.owners), s.timers.Len(), len(s.parties), len(s.ended.latest)}
-	if left != [6]int{} || s.Stats().NeedsTicks() {
-		t.Errorf("the indexes still have %v items", left)
+	if left := s.table.Size(); left != (memtable.Size{}) || len(s.ended.latest) != 0 || s.Stats().NeedsTicks() {
+		t.Errorf("%+v and %d endings are left", left, len(s.ended.latest))
 	}
 }

@@ -58,7 +58,7 @@ type bug struct {
 func TestModelSchedulesCatchPlantedBugs(t *testing.T) {
 	for name, b := range map[string]bug{
 		"TermUnchecked":        {symptom: errEarlyLoss, beforeApply: func(_ *Machine, e *Entry, term uint64) { e.Term = term }},
-		"CounterNotInSnapshot": {symptom: errToken, afterLoad: func(m *Machine) { m.token = 0 }},
+		"CounterNotInSnapshot": {symptom: errToken, afterLoad: func(m *Machine) { m.table.LastToken = 0 }},
 		"WithdrawalForgotten":  {symptom: errOrphan, beforeApply: func(m *Machine, _ *Entry, _ uint64) { clear(m.ended.latest) }},
 	} {
 		t.Run(name, func(t *testing.T) {

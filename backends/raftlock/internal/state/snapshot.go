@@ -1,12 +1,14 @@
 package state
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/go-dlm/dlm/backends/raftlock/internal/wire"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/lockrules"
 )
 
 // SnapshotMagic is the start of every snapshot.
@@ -17,24 +19,17 @@ var snapshotFormat = wire.Format{Name: "dlm snapshot", Magic: SnapshotMagic, Ver
 // Snapshot is a copy of the whole state, independent of its machine.
 type Snapshot struct {
 	counters
-	records []storedRecord // by due time
-	ended   []ending
-}
-
-type storedRecord struct {
-	name string // of the key
-	record
+	token, ticket int64              // the last ones issued
+	records       []lockrules.Record // by due time
+	ended         []ending
 }
 
 // Snapshot copies the state.
 func (m *Machine) Snapshot() *Snapshot {
-	s := &Snapshot{counters: m.counters, ended: slices.Clone(m.ended.history)}
-	s.records = make([]storedRecord, 0, len(m.owners))
-	m.timers.Ascend(func(r *record) bool {
-		s.records = append(s.records, storedRecord{r.key.name, *r})
-		return true
-	})
-	return s
+	return &Snapshot{
+		counters: m.counters, token: m.table.LastToken, ticket: m.table.LastTicket,
+		records: m.table.Copy(), ended: slices.Clone(m.ended.history),
+	}
 }
 
 // Encode returns the snapshot as it is stored.
@@ -43,7 +38,7 @@ func (s *Snapshot) Encode() []byte {
 	const counterBytes, recordBytes, endingBytes = 128, 52, 36
 	size := counterBytes + endingBytes*len(s.ended)
 	for _, r := range s.records {
-		size += recordBytes + len(r.name) + len(r.owner) + len(r.manager) + len(r.party)
+		size += recordBytes + len(r.Key) + len(r.Owner) + len(r.Manager) + len(r.Party)
 	}
 	return snapshotFormat.EncodeSized(size, s.layout)
 }
@@ -68,25 +63,23 @@ func Load(data []byte) (*Machine, error) {
 		return nil, err
 	}
 	m := New()
-	m.counters = s.counters
+	m.counters, m.table.LastToken, m.table.LastTicket = s.counters, s.token, s.ticket
 	for _, e := range s.ended {
 		m.ended.add(e)
 	}
 	// In order of id, queues grow at their ends and duplicates are neighbours.
-	slices.SortFunc(s.records, func(a, b storedRecord) int { return byID(&a.record, &b.record) })
+	slices.SortFunc(s.records, func(a, b lockrules.Record) int { return cmp.Compare(a.ID, b.ID) })
 	var lastToken, lastTicket int64
-	for _, stored := range s.records {
-		r := stored.record
-		r.key = m.openKey(stored.name)
-		last, counter := &lastTicket, m.ticket
-		if r.status == granted {
-			last, counter = &lastToken, m.token
+	for _, r := range s.records {
+		last, counter := &lastTicket, s.ticket
+		if r.Status == lockrules.Granted {
+			last, counter = &lastToken, s.token
 		}
-		if r.id <= *last || r.id > counter || m.owners[ownerKey{r.key, r.owner}] != nil {
-			return nil, fmt.Errorf("%w: snapshot has an inconsistent record for key %q", wire.ErrDamaged, stored.name)
+		if r.ID <= *last || r.ID > counter || m.table.Find(r.Key, r.Owner) != nil {
+			return nil, fmt.Errorf("%w: snapshot has an inconsistent record for key %q", wire.ErrDamaged, r.Key)
 		}
-		*last = r.id
-		m.insert(&r)
+		*last = r.ID
+		m.table.Insert(&r)
 	}
 	return m, nil
 }
@@ -99,22 +92,22 @@ func (s *Snapshot) layout(c *wire.Codec) {
 	wire.Int(c, &s.endings)
 	wire.Int(c, &s.pausedUntil)
 	wire.Int(c, &s.longestTTL)
-	wire.Slice(c, &s.records, (*storedRecord).layout)
+	wire.Slice(c, &s.records, recordLayout)
 	wire.Slice(c, &s.ended, (*ending).layout)
 }
 
-func (r *storedRecord) layout(c *wire.Codec) {
-	for _, s := range []*string{&r.name, &r.owner, &r.manager, &r.party} {
+func recordLayout(r *lockrules.Record, c *wire.Codec) {
+	for _, s := range []*string{&r.Key, &r.Owner, &r.Manager, &r.Party} {
 		wire.String(c, s)
 	}
-	wire.Int(c, &r.id)
-	wire.Int(c, &r.status)
-	wire.Int(c, &r.mode)
-	wire.Int(c, &r.limit)
-	for _, d := range []*time.Duration{&r.ttl, &r.life, &r.since, &r.expires} {
+	wire.Int(c, &r.ID)
+	wire.Int(c, &r.Status)
+	wire.Int(c, &r.Mode)
+	wire.Int(c, &r.Limit)
+	for _, d := range []*time.Duration{&r.TTL, &r.Life, &r.Since, &r.Expires} {
 		wire.Int(c, d)
 	}
-	if r.status > lapsed || r.mode > driver.Shared || r.limit < 1 {
+	if r.Status > lockrules.Lapsed || r.Mode > driver.Shared || r.Limit < 1 {
 		c.Fail("bad record")
 	}
 }

@@ -1,0 +1,41 @@
+package raftlock
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/go-dlm/dlm/backends/raftlock/internal/state"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/lockrules"
+)
+
+func (b *Backend) acquire(ctx context.Context, op state.Op) ([]driver.Lease, error) {
+	op.TicketLife = lockrules.TicketLife(b.window)
+	result := b.apply(ctx, op)
+	if want := max(len(op.Requests), 1); result.Err == nil && len(result.Leases) != want {
+		return nil, fmt.Errorf("raftlock: the leader sent %d leases for %d keys", len(result.Leases), want)
+	}
+	return result.Leases, result.Err
+}
+
+func onlyLease(leases []driver.Lease, err error) (driver.Lease, error) {
+	if err != nil {
+		return driver.Lease{}, err
+	}
+	return leases[0], nil
+}
+
+// Acquire implements [driver.Backend].
+func (b *Backend) Acquire(ctx context.Context, req driver.Request) (driver.Lease, error) {
+	return onlyLease(b.acquire(ctx, state.Op{Kind: state.Acquire, Request: req}))
+}
+
+// Resize implements [driver.Resizer].
+func (b *Backend) Resize(ctx context.Context, req driver.Request, from int) (driver.Lease, error) {
+	return onlyLease(b.acquire(ctx, state.Op{Kind: state.Resize, Request: req, From: from}))
+}
+
+// AcquireAll implements [driver.MultiAcquirer].
+func (b *Backend) AcquireAll(ctx context.Context, reqs []driver.Request) ([]driver.Lease, error) {
+	return b.acquire(ctx, state.Op{Kind: state.AcquireAll, Requests: reqs})
+}

@@ -1,0 +1,10 @@
+package raftlock
+
+import "time"
+
+// Options configures a [Backend]. Nil means the defaults.
+type Options struct {
+	// LivenessWindow bounds how long a dead waiter can delay those behind it. It
+	// must be between 1ms and 1h, and defaults to 10s.
+	LivenessWindow time.Duration
+}
