@@ -58,3 +58,28 @@ func BenchmarkProcessHandOver(b *testing.B) {
 	b.ReportMetric(float64(took[len(took)/2].Nanoseconds()), "p50-ns")
 	b.ReportMetric(float64(took[len(took)*99/100].Nanoseconds()), "p99-ns")
 }
+
+// BenchmarkCrowdedKey measures calls on a key that keeps its number of owners.
+func BenchmarkCrowdedKey(b *testing.B) {
+	for _, c := range crowdedCalls {
+		for _, size := range []int{300, 3000} {
+			b.Run(c.name+"/"+strconv.Itoa(size), func(b *testing.B) {
+				k := newCrowdedKey(b, c.kind, size)
+				for b.Loop() {
+					c.run(k)
+				}
+			})
+		}
+	}
+}
+
+func BenchmarkListAll(b *testing.B) {
+	for _, size := range []int{10_000, 100_000} {
+		b.Run(strconv.Itoa(size), func(b *testing.B) {
+			be := openWithLocks(b, size)
+			for b.Loop() {
+				listAll(b, be, size, 1000)
+			}
+		})
+	}
+}

@@ -40,6 +40,7 @@ func TestFileOfVersion1(t *testing.T) {
 	lease := acquire(t, old, ask("k1", "a"))
 	refused(t, old, ask("k1", "b"))
 	db := raw(t, path)
+	dropIndexes(t, db)
 	for _, q := range []string{
 		"DROP INDEX tickets_party", "ALTER TABLE holds DROP COLUMN party", "ALTER TABLE tickets DROP COLUMN party", "PRAGMA user_version = 1",
 	} {
@@ -84,12 +85,12 @@ func TestCircleInCrowds(t *testing.T) {
 			clock := newFakeClock("boot")
 			b := openAt(t, file(t), clock)
 			name := func(i int) string { return fmt.Sprint("p", i) }
-			for i := range tt.chain {
-				acquire(t, b, of(name(i), ask(fmt.Sprint("k", i), name(i))))
-			}
-			for i := range tt.chain - 1 {
-				refused(t, b, of(name(i), ask(fmt.Sprint("k", i+1), name(i))))
-			}
+			// Party i holds key i and waits for the next. SQL adds the rows faster than calls.
+			acquire(t, b, of(name(0), ask("k0", name(0))))
+			insertRows(t, b, `INSERT INTO holds SELECT CAST('k' || i AS BLOB), CAST('p' || i AS BLOB), i, mode, permits, ttl,
+				since, renewed, expires, manager, 0, 0, CAST('p' || i AS BLOB) FROM numbers, holds`, tt.chain-1)
+			insertRows(t, b, `INSERT INTO tickets SELECT CAST('k' || i AS BLOB), i, owner, mode, permits, ttl, since, expires,
+				expires, manager, party FROM numbers CROSS JOIN holds ON key = CAST('k' || (i - 1) AS BLOB)`, tt.chain-1)
 			last := of(name(tt.chain-1), ask("k0", name(tt.chain-1)))
 			if !tt.found {
 				refused(t, b, last)
@@ -103,14 +104,10 @@ func TestCircleInCrowds(t *testing.T) {
 	t.Run("queue", func(t *testing.T) {
 		t.Parallel()
 		const waiters = 1500
-		b := openAt(t, file(t), newFakeClock("boot"))
-		acquire(t, b, of("holder", ask("k", "holder")))
+		b := newCrowdedKey(t, waitingWriters, waiters).b
 		acquire(t, b, of("last", ask("other", "last")))
-		for i := range waiters {
-			refused(t, b, of(fmt.Sprint("p", i), ask("k", fmt.Sprint("w", i))))
-		}
 		refused(t, b, of("last", ask("k", "last")))
-		if got := deadlocked(t, b, of("holder", ask("other", "holder"))); got != "holder on other, last on k" {
+		if got := deadlocked(t, b, of("0", ask("other", "holder"))); got != "holder on other, last on k" {
 			t.Error(got)
 		}
 		if got := len(inspect(t, b, "k").Waiters); got != waiters+1 {

@@ -56,10 +56,9 @@
 // are: the request that closes it gets a [driver.DeadlockError], or if a hand-over
 // closes it, the youngest request in it, as it asks again.
 //
-// Between processes there is no notification. Each manager that has somebody
-// waiting looks at the file every half millisecond while it changes, and ever
-// more seldom, down to every 20ms, while it does not. Within a process a
-// release wakes the waiter at once.
+// There are no notifications between processes. A manager with waiters polls the
+// file every 0.5ms while locks are being taken, and backs off to 20ms otherwise.
+// A release through the same backend wakes the waiter at once.
 //
 // # Fencing token
 //

@@ -10,6 +10,7 @@ import (
 	sqlite3 "modernc.org/sqlite/lib"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
 // busy says that another connection is in the way and that the same statement
@@ -30,14 +31,13 @@ func code(err error) int {
 	return 0
 }
 
-// broken says that a failure leaves the connection in doubt.
-func broken(err error) bool {
-	return code(err) != 0 || errors.Is(err, sql.ErrConnDone) || errors.Is(err, sqldriver.ErrBadConn)
+// breaksConnection reports whether err leaves the state of the connection unknown.
+func breaksConnection(err error) bool {
+	return code(err) != 0 && !busy(err) || errors.Is(err, sql.ErrConnDone) || errors.Is(err, sqldriver.ErrBadConn)
 }
 
-// hopeless says that repeating the call cannot help: somebody has to do
-// something about the file first.
-func hopeless(err error) bool {
+// permanent reports whether the file must be repaired before a retry can succeed.
+func permanent(err error) bool {
 	switch code(err) {
 	case sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_READONLY,
 		sqlite3.SQLITE_PERM, sqlite3.SQLITE_AUTH, sqlite3.SQLITE_ERROR:
@@ -49,26 +49,21 @@ func hopeless(err error) bool {
 // notApplied marks the failure of a call that certainly had no effect.
 func notApplied(err error) error {
 	switch {
-	case errors.Is(err, driver.ErrInvalid), errors.Is(err, driver.ErrClosed):
+	case err == nil, errors.Is(err, driver.ErrInvalid), errors.Is(err, driver.ErrClosed):
 		return err
-	case hopeless(err):
+	case permanent(err):
 		return fmt.Errorf("%w: %w: sqlitelock: %w", driver.ErrNotApplied, driver.ErrInvalid, err)
 	default:
 		return fmt.Errorf("%w: sqlitelock: %w", driver.ErrNotApplied, err)
 	}
 }
 
-// committing classifies a failed COMMIT. If the file was busy or full, nothing
-// was committed; after any other failure that cannot be said.
-func committing(err error) error {
-	switch code(err) {
-	case sqlite3.SQLITE_BUSY, sqlite3.SQLITE_FULL:
-		return notApplied(err)
-	}
-	return fmt.Errorf("sqlitelock: %w", err)
+// commitHadNoEffect reports whether a failed COMMIT certainly committed nothing.
+func commitHadNoEffect(err error) bool {
+	return code(err) == sqlite3.SQLITE_BUSY || code(err) == sqlite3.SQLITE_FULL
 }
 
 // unusable is an error about the file itself. Repeating the call cannot help.
 func unusable(format string, args ...any) error {
-	return fmt.Errorf("%w: sqlitelock: "+format, append([]any{driver.ErrInvalid}, args...)...)
+	return storeerr.Package("sqlitelock").Invalidf(format, args...)
 }

@@ -2,11 +2,11 @@ package sqlitelock
 
 import (
 	"context"
-	"database/sql"
 	"errors"
-	"fmt"
 
 	"modernc.org/sqlite"
+
+	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
 // Clock is a clock that a test controls.
@@ -29,28 +29,43 @@ const (
 
 // Exec runs a statement on the backend's own connection for writing.
 func (b *Backend) Exec(ctx context.Context, query string, args ...any) error {
-	_, err := call(ctx, b, b.writer, func(s *session) (int64, error) { return s.exec(query, args...) })
+	_, err := call(ctx, b, b.writer, func(s *session) (none, error) {
+		return none{}, s.run(ctx, func(q *statements) { q.exec(query, args...) })
+	})
 	return err
 }
 
 // Number reads one number on the backend's own connection for writing.
 func (b *Backend) Number(ctx context.Context, query string, args ...any) (n int64, err error) {
 	return call(ctx, b, b.writer, func(s *session) (n int64, err error) {
-		found, err := s.row(query, args, &n)
-		if err == nil && !found {
-			err = fmt.Errorf("no rows: %s", query)
-		}
+		err = s.conn.QueryRowContext(ctx, query, args...).Scan(&n)
 		return n, err
 	})
 }
 
+// PagesRead returns how many database pages the backend's calls have visited.
+func (b *Backend) PagesRead(ctx context.Context) (int, error) {
+	count := func(s *session) (pages int, err error) {
+		err = s.conn.Raw(func(conn any) error {
+			hits, _, err1 := conn.(sqlite.DBStatus).Status(sqlite.DBStatusCacheHit, false)
+			misses, _, err2 := conn.(sqlite.DBStatus).Status(sqlite.DBStatusCacheMiss, false)
+			pages = hits + misses
+			return errors.Join(err1, err2)
+		})
+		return pages, err
+	}
+	byWriter, err1 := call(ctx, b, b.writer, count)
+	byReader, err2 := call(ctx, b, b.reader, count)
+	return byWriter + byReader, errors.Join(err1, err2)
+}
+
 // Waiting is how many tickets of this process the backend watches for.
 func (b *Backend) Waiting() int {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+	b.listeners.mu.Lock()
+	defer b.listeners.mu.Unlock()
 	n := 0
-	for _, l := range b.listeners {
-		n += len(l.waiting)
+	for _, l := range b.listeners.byManager {
+		n += len(l.waiters)
 	}
 	return n
 }
@@ -60,11 +75,11 @@ type EarlySession struct{ s *session }
 
 // OpenEarly opens a file that is empty.
 func OpenEarly(path string) (*EarlySession, func() error, error) {
-	connector, err := sqlite.NewConnector(dsn(path, "mode=rw&_busy_timeout=0"))
+	db, err := openDB(path, readWrite)
 	if err != nil {
 		return nil, nil, err
 	}
-	b := &Backend{db: sql.OpenDB(connector)}
+	b := &Backend{db: db, tasks: task.NewGroup()}
 	s, err := b.connect(context.Background())
 	if err != nil {
 		return nil, nil, errors.Join(err, b.db.Close())
@@ -73,11 +88,11 @@ func OpenEarly(path string) (*EarlySession, func() error, error) {
 }
 
 // Refresh reads which tables there are.
-func (e *EarlySession) Refresh() error { return e.s.refresh() }
+func (e *EarlySession) Refresh() error { return e.s.run(context.Background(), reloadSchema) }
 
 // Boot reads from a table.
 func (e *EarlySession) Boot() (boot string, err error) {
-	_, err = e.s.row("SELECT boot FROM meta", nil, &boot)
+	err = e.s.run(context.Background(), func(q *statements) { q.row("SELECT boot FROM meta", nil, &boot) })
 	return boot, err
 }
 

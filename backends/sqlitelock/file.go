@@ -1,7 +1,7 @@
 package sqlitelock
 
 import (
-	"database/sql"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -10,7 +10,6 @@ import (
 	"strings"
 	"sync"
 
-	"modernc.org/sqlite"
 	sqlite3 "modernc.org/sqlite/lib"
 )
 
@@ -156,17 +155,19 @@ func probe(path string, file os.FileInfo) error {
 	if _, err := os.Lstat(path + "-journal"); err == nil {
 		return nil
 	}
-	connector, err := sqlite.NewConnector(dsn(path, "mode=ro&immutable=1"))
+	db, err := openDB(path, "mode=ro&immutable=1")
 	if err != nil {
-		return fmt.Errorf("sqlitelock: %w", err)
+		return err
 	}
-	db := sql.OpenDB(connector)
 	defer db.Close()
 	s, err := newSession(db)
 	if err != nil {
 		return unusable("cannot open %s: %w", path, err)
 	}
-	_, err = look(s, path)
+	err = s.run(context.Background(), func(q *statements) {
+		q.begin("BEGIN")
+		identify(q, path)
+	})
 	if code(err) == sqlite3.SQLITE_NOTADB {
 		err = unusable("%s is not a database: %w", path, err)
 	} else if code(err) != 0 {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/backends/sqlitelock"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 // Eight processes take turns on one key.
@@ -47,9 +48,9 @@ func TestProcessesExclude(t *testing.T) {
 }
 
 // A holder that is killed keeps the key for the rest of its TTL, not longer
-// and not shorter, and its death leaves no lock on the file.
+// and not shorter, and its death leaves no lock on the file. The test times a
+// real lease, so it does not run beside those that saturate the process.
 func TestHolderIsKilled(t *testing.T) {
-	t.Parallel()
 	const ttl = time.Second
 	path := file(t)
 	b := open(t, path, childOptions)
@@ -274,7 +275,7 @@ func TestTablesMadeMeanwhile(t *testing.T) {
 // Many who open a new file at once all find it in order.
 func TestNewFileTogether(t *testing.T) {
 	t.Parallel()
-	for range 30 {
+	for range longtest.Pick(8, 30) {
 		path := file(t)
 		var wg sync.WaitGroup
 		for range 6 {

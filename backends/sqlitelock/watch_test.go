@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime"
 	"testing"
 	"time"
 
@@ -125,7 +124,7 @@ func TestWatchedTicketsDoNotPileUp(t *testing.T) {
 	for i := range 200 {
 		refused(t, b, ask("k", fmt.Sprint("dead", i)))
 	}
-	for start := time.Now(); b.Waiting() != 0; runtime.Gosched() {
+	for start := time.Now(); b.Waiting() != 0; time.Sleep(time.Millisecond) {
 		if time.Since(start) > 10*time.Second {
 			t.Fatalf("%d dead tickets are still watched for", b.Waiting())
 		}

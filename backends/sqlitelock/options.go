@@ -1,0 +1,20 @@
+package sqlitelock
+
+import "time"
+
+const (
+	minLivenessWindow = 100 * time.Millisecond
+	maxLivenessWindow = time.Hour
+)
+
+// Options configures a backend. Nil means the defaults.
+type Options struct {
+	// LivenessWindow bounds how long a waiter that has died can hold up those
+	// behind it. It must be between 100ms and 1h. Defaults to 10s.
+	LivenessWindow time.Duration
+	// Group shares the file with a Unix group, given by name or numeric ID. The
+	// file must have that group and mode 0660, and its directory that group and
+	// mode 2770; missing ones are created so. Every member can then take or remove
+	// any lock. By default a file that other users can write is refused.
+	Group string
+}
