@@ -3,114 +3,108 @@ package consullock
 import (
 	"context"
 	"fmt"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/hashicorp/consul/api"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/doctor"
 )
 
-// oldest is the oldest version of Consul that will do.
-const oldest = "1.10"
-
-// The names of what Check looks at.
 const (
-	checkAgent   = "agent"
-	checkVersion = "version"
-	checkLeader  = "leader"
-	checkServers = "servers"
-	checkNode    = "node"
-	checkRights  = "rights"
-	checkSession = "session"
-	checkDelay   = "lock-delay"
+	oldestVersion = "1.10"
+	// checkTimeout bounds each group of checks.
+	checkTimeout = 5 * time.Second
 )
 
-// older compares two versions, such as 1.9 and 1.14.11.
-func older(a, b string) bool {
-	a, _, _ = strings.Cut(a, "-")
-	x, y := strings.Split(a, "."), strings.Split(b, ".")
-	for i := range y {
-		if i >= len(x) {
-			return true
-		}
-		m, _ := strconv.Atoi(x[i])
-		n, _ := strconv.Atoi(y[i])
-		if m != n {
-			return m < n
-		}
-	}
-	return false
+// agentInfo is an agent's description of itself.
+type agentInfo struct {
+	Datacenter, NodeName, Version string
+	Server                        bool
 }
 
-// checkPatience bounds each question.
-const checkPatience = 5 * time.Second
+func (b *Backend) describeAgent(ctx context.Context) (agentInfo, error) {
+	var self struct{ Config agentInfo }
+	err := b.call(ctx, b.slots, func() error {
+		_, err := b.client.Raw().Query("/v1/agent/self", &self, new(api.QueryOptions).WithContext(ctx))
+		return err
+	})
+	if err == nil && self.Config.Version == "" {
+		err = problem(ProblemNotConsul, nil, "the response has no version")
+	}
+	return self.Config, err
+}
+
+// identifyAgent verifies once that the agent is a supported Consul.
+func (b *Backend) identifyAgent(ctx context.Context) error {
+	if b.identified.Load() {
+		return nil
+	}
+	switch info, err := b.describeAgent(ctx); {
+	case is(err, ProblemPermission): // the version check is optional
+	case err != nil:
+		return err
+	case doctor.Older(info.Version, oldestVersion):
+		return problem(ProblemTooOld, nil, "Consul %s, must be %s or later", info.Version, oldestVersion)
+	}
+	b.identified.Store(true)
+	return nil
+}
 
 // Check implements [driver.Checker]. It creates a session with one key and
 // destroys it. Like the first lock, that registers the node dlm-locks if it is missing.
 func (b *Backend) Check(ctx context.Context) ([]driver.Finding, error) {
-	if err := b.enter(ctx); err != nil {
+	if err := b.ready(ctx); err != nil {
 		return nil, err
 	}
-	c := &checkup{b: b, ctx: ctx}
-	if c.agent() {
-		c.leader()
-		c.rights()
+	var r doctor.Report
+	if b.checkAgent(ctx, &r) {
+		b.checkServers(ctx, &r)
+		b.checkSession(ctx, &r)
 	}
 	if err := ctx.Err(); err != nil {
 		return nil, fmt.Errorf("consullock: %w", err)
 	}
-	return c.found, nil
+	return r.Findings, nil
 }
 
-type checkup struct {
-	b     *Backend
-	ctx   context.Context
-	found []driver.Finding
-}
-
-func (c *checkup) add(check string, s driver.Severity, detail, fix string) {
-	c.found = append(c.found, driver.Finding{Check: check, Severity: s, Detail: detail, Fix: fix})
-}
-
-func (c *checkup) brief() (context.Context, context.CancelFunc) {
-	return context.WithTimeout(c.ctx, checkPatience)
-}
-
-// agent looks at who answers, and says whether it is worth asking more.
-func (c *checkup) agent() bool {
-	ctx, cancel := c.brief()
+// checkAgent reports whether further checks can run.
+func (b *Backend) checkAgent(ctx context.Context, r *doctor.Report) bool {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	info, err := c.b.self(ctx)
+	info, err := b.describeAgent(ctx)
 	switch {
 	case is(err, ProblemPermission):
-		c.add(checkAgent, driver.SeverityOK, "the agent is reachable", "")
-		c.add(checkVersion, driver.SeverityUnknown, "the token cannot read the agent's version",
-			`add agent_prefix "" { policy = "read" } to the token's policy`)
+		r.Addf("agent", driver.SeverityOK, "", "the agent is reachable")
+		r.Addf("version", driver.SeverityUnknown, `add agent_prefix "" { policy = "read" } to the token's policy`,
+			"the token cannot read the agent's version")
 		return true
 	case err != nil:
-		c.add(checkAgent, driver.SeverityCritical, err.Error(), fixOf(err))
+		r.Addf("agent", driver.SeverityCritical, b.fixFor(err), "%v", err)
 		return false
 	}
 	role := "a client agent"
-	if info.server {
+	if info.Server {
 		role = "a server"
 	}
-	c.add(checkAgent, driver.SeverityOK, fmt.Sprintf("connected to %s, %s in datacenter %s", info.node, role, info.datacenter), "")
-	if older(info.version, oldest) {
-		c.add(checkVersion, driver.SeverityCritical, "runs Consul "+info.version, "upgrade to "+oldest+" or later")
+	r.Addf("agent", driver.SeverityOK, "", "connected to %s, %s in datacenter %s", info.NodeName, role, info.Datacenter)
+	if doctor.Older(info.Version, oldestVersion) {
+		r.Addf("version", driver.SeverityCritical, "upgrade to "+oldestVersion+" or later", "runs Consul %s", info.Version)
 		return false
 	}
-	c.add(checkVersion, driver.SeverityOK, "runs Consul "+info.version, "")
+	r.Addf("version", driver.SeverityOK, "", "runs Consul %s", info.Version)
 	return true
 }
 
-// fixOf says what may be done about an error.
-func fixOf(err error) string {
+func (b *Backend) fixFor(err error) string {
 	switch {
 	case is(err, ProblemToken):
 		return "use a valid ACL token for this datacenter"
+	case is(err, ProblemPermission):
+		return "give the token a policy with " + rules(b.opts.Prefix)
+	case is(err, ProblemSession):
+		return fmt.Sprintf("set session_ttl_min of the servers to %v or less, or MinSessionTTL (min_session in a URL) to what they allow",
+			b.opts.MinSessionTTL)
 	case is(err, ProblemTLS):
 		return "use consuls:// for an HTTPS port and consul:// for an HTTP port, and trust the agent's CA"
 	case is(err, ProblemNotConsul):
@@ -121,97 +115,82 @@ func fixOf(err error) string {
 	return "check that the agent is running and reachable from this host"
 }
 
-// leader looks at the servers.
-func (c *checkup) leader() {
-	ctx, cancel := c.brief()
+func (b *Backend) checkServers(ctx context.Context, r *doctor.Report) {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	var leader string
 	var peers []string
-	err := c.b.call(ctx, func(ctx context.Context) (err error) {
-		if leader, err = c.b.client.Status().LeaderWithQueryOptions((&api.QueryOptions{}).WithContext(ctx)); err == nil {
-			peers, err = c.b.client.Status().PeersWithQueryOptions((&api.QueryOptions{}).WithContext(ctx))
+	err := b.call(ctx, b.slots, func() (err error) {
+		q := new(api.QueryOptions).WithContext(ctx)
+		if leader, err = b.client.Status().LeaderWithQueryOptions(q); err == nil {
+			peers, err = b.client.Status().PeersWithQueryOptions(q)
 		}
 		return err
 	})
 	switch {
 	case err != nil:
-		c.add(checkLeader, driver.SeverityCritical, err.Error(), fixOf(err))
+		r.Addf("leader", driver.SeverityCritical, b.fixFor(err), "%v", err)
 		return
 	case leader == "":
-		c.add(checkLeader, driver.SeverityCritical, "the servers have no leader", "start a majority of the servers")
+		r.Addf("leader", driver.SeverityCritical, "start a majority of the servers", "the servers have no leader")
 		return
 	}
-	c.add(checkLeader, driver.SeverityOK, "the leader is "+leader, "")
+	r.Addf("leader", driver.SeverityOK, "", "the leader is %s", leader)
 	switch n := len(peers); {
 	case n == 1:
-		c.add(checkServers, driver.SeverityWarning, "there is one server; locks are unavailable while it is down",
-			"run three or five servers")
+		r.Addf("servers", driver.SeverityWarning, "run three or five servers", "there is one server; locks are unavailable while it is down")
 	case n%2 == 0:
-		c.add(checkServers, driver.SeverityWarning, fmt.Sprintf("there are %d servers, which survive no more failures than %d", n, n-1),
-			"run an odd number of servers")
+		r.Addf("servers", driver.SeverityWarning, "run an odd number of servers",
+			"there are %d servers, which survive no more failures than %d", n, n-1)
 	default:
-		c.add(checkServers, driver.SeverityOK, fmt.Sprintf("there are %d servers", n), "")
+		r.Addf("servers", driver.SeverityOK, "", "there are %d servers", n)
 	}
 }
 
-// node reports whether sessions outlive the agent that created them.
-func (c *checkup) node(s *session) {
-	if s.node == sessionNode {
-		c.add(checkNode, driver.SeverityOK, "sessions belong to node "+sessionNode+" and survive the loss of an agent", "")
-		return
-	}
-	c.add(checkNode, driver.SeverityWarning,
-		"the token cannot use node "+sessionNode+", so locks are lost when this agent leaves or is reaped; "+
-			"shared locks, permits and locks with a TTL above 60s can then be granted before their holder's deadline",
-		"add "+sessionNodeRules+" to the token's policy, then restart the clients")
-}
-
-// rights tries what locks need, without leaving anything.
-func (c *checkup) rights() {
-	ctx, cancel := c.brief()
-	defer cancel()
-	b := c.b
-	s, err := b.newSession(ctx, b.opts.MinSessionTTL)
-	if err != nil {
-		check, fix := checkRights, fixOf(err)
-		switch {
-		case is(err, ProblemPermission):
-			fix = "give the token a policy with " + rules(b.opts.Prefix)
-		case is(err, ProblemSession):
-			check = checkSession
-			fix = fmt.Sprintf("set session_ttl_min of the servers to %v or less, or MinSessionTTL (min_session in a URL) to what they allow",
-				b.opts.MinSessionTTL)
-		}
-		c.add(check, driver.SeverityCritical, err.Error(), fix)
-		return
-	}
-	s.cancel()
-	defer b.destroy(s.id)
-	var list api.KVPairs
-	err = b.call(ctx, func(ctx context.Context) (err error) {
-		list, _, err = b.client.KV().List(s.name, consistent(ctx))
-		return err
-	})
+func (b *Backend) checkSession(ctx context.Context, r *doctor.Report) {
+	s, err := b.probeSession(ctx)
 	switch {
-	case err == nil && len(list) == 0:
-		err = problem(ProblemPermission, nil, "the token cannot list the keys it writes; it needs %s", rules(b.opts.Prefix))
-		fallthrough
+	case is(err, ProblemSession):
+		r.Addf("session", driver.SeverityCritical, b.fixFor(err), "%v", err)
+		return
 	case err != nil:
-		c.add(checkRights, driver.SeverityCritical, err.Error(), "give the token a policy with "+rules(b.opts.Prefix))
+		r.Addf("rights", driver.SeverityCritical, b.fixFor(err), "%v", err)
 		return
 	}
-	c.add(checkRights, driver.SeverityOK, "the token has the required permissions", "")
-	c.add(checkSession, driver.SeverityOK, fmt.Sprintf(
-		"the minimum session TTL is %v; a dead process keeps its locks for up to twice its session TTL",
-		b.opts.MinSessionTTL), "")
-	c.node(s)
-	c.delay(s.lockDelay)
+	r.Addf("rights", driver.SeverityOK, "", "the token has the required permissions")
+	r.Addf("session", driver.SeverityOK, "",
+		"the minimum session TTL is %v; a dead process keeps its locks for up to twice its session TTL", b.opts.MinSessionTTL)
+	if s.onAgentNode {
+		r.Addf("node", driver.SeverityWarning, "add "+sessionNodeRules+" to the token's policy, then restart the clients",
+			"the token cannot use node %s, so locks are lost when this agent leaves or is reaped, or after 60s without Consul", sessionNode)
+	} else {
+		r.Addf("node", driver.SeverityOK, "", "sessions belong to node %s and survive the loss of an agent", sessionNode)
+	}
+	if s.lockDelay > 0 {
+		r.Addf("lock-delay", driver.SeverityOK, "", "an exclusive lock stays blocked for at least %v after its holder's session ends", s.lockDelay)
+	} else {
+		r.Addf("lock-delay", driver.SeverityOK, "", "a lock can be acquired as soon as its holder's session ends")
+	}
 }
 
-func (c *checkup) delay(d time.Duration) {
-	detail := "a lock can be acquired as soon as its holder's session ends"
-	if d > 0 {
-		detail = fmt.Sprintf("an exclusive lock stays blocked for at least %v after its holder's session ends", d)
+// probeSession tries the operations that locks need, and leaves nothing behind.
+func (b *Backend) probeSession(ctx context.Context) (sessionData, error) {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	s, err := b.createSession(ctx, b.opts.MinSessionTTL)
+	if err == nil {
+		err = b.call(ctx, b.slots, func() error {
+			kvs, _, err := b.client.KV().List(s.GuardKey, consistent(ctx))
+			if err == nil && len(kvs) == 0 {
+				return b.hiddenKeys()
+			}
+			return err
+		})
 	}
-	c.add(checkDelay, driver.SeverityOK, detail, "")
+	if s.ID != "" {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
+		defer cancel()
+		b.destroySession(ctx, s.ID)
+	}
+	return s.Data, err
 }

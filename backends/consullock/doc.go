@@ -34,9 +34,8 @@
 //	node "dlm-locks"  { policy = "write" }
 //
 // If the token cannot use that node, sessions belong to the agent's node and end
-// with it. A lock-delay then protects exclusive locks with a TTL of up to 60s.
-// Other locks can be granted again before their holder's deadline. [Backend.Check]
-// and dlm doctor report this condition.
+// with it. Their locks then stay blocked until their holders' deadlines, which are
+// at most 60s ahead. [Backend.Check] and dlm doctor report this condition.
 //
 // # Errors
 //

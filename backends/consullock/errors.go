@@ -16,7 +16,10 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
+
+const pkg storeerr.Package = "consullock"
 
 // Problem is what is wrong with a server, or with how it is reached.
 type Problem string
@@ -25,7 +28,7 @@ type Problem string
 const (
 	// ProblemToken: the server does not know the ACL token.
 	ProblemToken Problem = "ACL token"
-	// ProblemPermission: the ACL token lacks a right; the detail names the rules
+	// ProblemPermission: the ACL token lacks a permission; the detail names the rules
 	// that locks need.
 	ProblemPermission Problem = "permission"
 	// ProblemTLS: one side speaks TLS and the other does not, or a certificate
@@ -61,28 +64,43 @@ type ServerError struct {
 	Err error
 }
 
-func (e *ServerError) Error() string {
-	s := "consullock: " + string(e.Problem)
-	if e.Detail != "" {
-		s += ": " + e.Detail
-	}
-	if e.Err != nil {
-		s += ": " + e.Err.Error()
-	}
-	return s
-}
+func (e *ServerError) Error() string { return pkg.Message(string(e.Problem), e.Detail, e.Err) }
 
 // Unwrap returns what the client or the server said.
 func (e *ServerError) Unwrap() error { return e.Err }
 
-// problem makes a ServerError that repeating the call does not mend.
+// problem returns a ServerError that a retry would repeat.
 func problem(p Problem, err error, format string, args ...any) error {
-	return fmt.Errorf("%w: %w", driver.ErrInvalid, &ServerError{Problem: p, Detail: fmt.Sprintf(format, args...), Err: err})
+	return storeerr.Invalid(&ServerError{Problem: p, Detail: fmt.Sprintf(format, args...), Err: err})
 }
 
-// passing makes a ServerError that may pass by itself.
-func passing(p Problem, err error) error {
-	return fmt.Errorf("%w: %w", driver.ErrNotApplied, &ServerError{Problem: p, Err: err})
+// hiddenKeys is the error if Consul omits a key that the backend has just written.
+func (b *Backend) hiddenKeys() error {
+	return problem(ProblemPermission, nil, "the token cannot read the keys it writes; it needs %s", rules(b.opts.Prefix))
+}
+
+func noResponse(ctx context.Context) error {
+	return fmt.Errorf("consullock: no response from Consul: %w", ctx.Err())
+}
+
+func keptChanging(key string) error {
+	return fmt.Errorf("consullock: key %q kept changing during the request", key)
+}
+
+// unconfirmed removes an error's promise that the call had no effect, so that the
+// caller withdraws its ticket.
+func unconfirmed(ctx context.Context, err error) error {
+	switch {
+	case ctx.Err() != nil:
+		return noResponse(ctx)
+	case !storeerr.HadNoEffect(err):
+		return err
+	}
+	plain := fmt.Errorf("consullock: could not confirm the queued request: %v", err)
+	if errors.As(err, new(*net.OpError)) {
+		return &driver.UnreachableError{Err: plain}
+	}
+	return plain
 }
 
 // rules are what an ACL policy must have.
@@ -90,16 +108,15 @@ func rules(prefix string) string {
 	return fmt.Sprintf(`key_prefix %q { policy = "write" } and session_prefix "" { policy = "write" }`, prefix)
 }
 
-// refusals are what a server says before it does anything, by a part of the
-// text. Nothing is in here that can also be said of a request that went into the
-// log, such as that leadership was lost.
+// refusals are messages that Consul sends only before a request enters the Raft log.
+// A lost leadership, for example, is not among them.
 var refusals = []struct {
-	says  string
-	mends bool // by itself
-	is    Problem
+	message   string
+	temporary bool
+	problem   Problem
 }{
 	{"ACL not found", false, ProblemToken},
-	{"Permission denied", false, ProblemPermission},
+	{permissionDenied, false, ProblemPermission},
 	{"token does not exist", false, ProblemToken},
 	{"No path to datacenter", false, ProblemDatacenter},
 	{"Invalid Session TTL", false, ProblemSession},
@@ -110,33 +127,34 @@ var refusals = []struct {
 
 const connectionLimitHint = "this host may be over the agent's limits.http_max_conns_per_client, 200 by default"
 
-// lockDelayed is what a server says of a lock whose last holder's session was
-// ended a short time ago.
-const lockDelayed = "due to lock delay"
+// Parts of Consul's error messages.
+const (
+	lockDelayed      = "due to lock delay"
+	permissionDenied = "Permission denied"
+)
 
-// classify says of a failed request whether it certainly had no effect, and of
-// what kind the failure is.
+// classify names the cause of a failed request, and marks it if it had no effect.
 func (b *Backend) classify(ctx context.Context, err error) error {
-	if err == nil {
-		return nil
+	if err == nil || storeerr.HadNoEffect(err) {
+		return err
 	}
-	if end := ctx.Err(); end != nil {
-		return fmt.Errorf("consullock: no response from Consul: %w", end)
+	if ctx.Err() != nil {
+		return noResponse(ctx)
 	}
 	text := err.Error()
 	for _, r := range refusals {
-		if !strings.Contains(text, r.says) {
+		if !strings.Contains(text, r.message) {
 			continue
 		}
 		switch {
-		case r.mends:
-			return passing(r.is, err)
-		case r.is == ProblemPermission:
-			return problem(r.is, err, "the token needs %s", rules(b.opts.Prefix))
-		case r.is == ProblemSession:
-			return problem(r.is, err, "Options.MinSessionTTL and WaiterTTL must be at least session_ttl_min of the servers")
+		case r.temporary:
+			return storeerr.NotApplied(&ServerError{Problem: r.problem, Err: err})
+		case r.problem == ProblemPermission:
+			return problem(r.problem, err, "the token needs %s", rules(b.opts.Prefix))
+		case r.problem == ProblemSession:
+			return problem(r.problem, err, "Options.MinSessionTTL and WaiterTTL must be at least session_ttl_min of the servers")
 		}
-		return problem(r.is, err, "")
+		return problem(r.problem, err, "")
 	}
 	if status, ok := errors.AsType[api.StatusError](err); ok {
 		return byStatus(status)
@@ -144,7 +162,7 @@ func (b *Backend) classify(ctx context.Context, err error) error {
 	return b.byTransport(err)
 }
 
-// byStatus judges an answer of HTTP.
+// byStatus classifies an HTTP error response.
 func byStatus(err api.StatusError) error {
 	switch {
 	case err.Code == http.StatusTooManyRequests:
@@ -160,7 +178,7 @@ func byStatus(err api.StatusError) error {
 	return fmt.Errorf("consullock: %w", err)
 }
 
-// byTransport judges a failure of the connection.
+// byTransport classifies a connection failure.
 func (b *Backend) byTransport(err error) error {
 	var record tls.RecordHeaderError
 	var verification *tls.CertificateVerificationError
@@ -168,18 +186,14 @@ func (b *Backend) byTransport(err error) error {
 	var alert tls.AlertError
 	text := err.Error()
 	op, isOp := errors.AsType[*net.OpError](err)
-	b.mu.Lock()
-	looked := b.looked
-	b.mu.Unlock()
 	switch {
 	case errors.As(err, &verification), errors.As(err, &authority), strings.Contains(text, "server gave HTTP response to HTTPS client"):
 		return problem(ProblemTLS, err, "")
 	case isOp && op.Op == "dial", strings.Contains(text, "TLS handshake"):
 		// There was no connection to send it on.
 		return fmt.Errorf("%w: consullock: %w", driver.ErrNotApplied, err)
-	case looked:
-		// Before, it was Consul. So an answer that cannot be read was spoilt on its way,
-		// and the request may have been carried out.
+	case b.identified.Load():
+		// The agent is Consul, so the response was damaged and the request may have applied.
 	case errors.As(err, &record), errors.As(err, &alert), strings.Contains(text, "remote error: tls:"):
 		return problem(ProblemTLS, err, "")
 	case strings.Contains(text, "malformed HTTP"), syntaxError(err):
@@ -203,11 +217,6 @@ func closedByPeer(err error) bool {
 func syntaxError(err error) bool {
 	syntax, ok := errors.AsType[*json.SyntaxError](err)
 	return ok && !strings.Contains(syntax.Error(), "unexpected end") || errors.As(err, new(*json.UnmarshalTypeError))
-}
-
-// certain says whether a call that failed had no effect.
-func certain(err error) bool {
-	return errors.Is(err, driver.ErrNotApplied) || errors.Is(err, driver.ErrInvalid) || errors.Is(err, driver.ErrClosed)
 }
 
 // is says whether err is a ServerError of this problem.

@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
 // What is not known to be certain must not be said to be.
@@ -31,7 +32,7 @@ func TestClassify(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer known.Close()
-	known.looked = true
+	known.identified.Store(true)
 	dial := &net.OpError{Op: "dial", Err: errors.New("connection refused")}
 	for _, c := range []struct {
 		name    string
@@ -68,7 +69,7 @@ func TestClassify(t *testing.T) {
 			t.Parallel()
 			err := b.classify(context.Background(), c.err)
 			if strings.HasPrefix(c.name, "spoilt: ") {
-				if err := known.classify(context.Background(), c.err); certain(err) {
+				if err := known.classify(context.Background(), c.err); storeerr.HadNoEffect(err) {
 					t.Errorf("%v, though it was Consul before and may have carried out the request", err)
 				}
 			}
@@ -84,7 +85,7 @@ func TestClassify(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
-	if err := b.classify(ctx, dial); certain(err) || !errors.Is(err, context.Canceled) {
+	if err := b.classify(ctx, dial); storeerr.HadNoEffect(err) || !errors.Is(err, context.Canceled) {
 		t.Errorf("after the end of the context: %v", err)
 	}
 }

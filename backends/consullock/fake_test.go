@@ -27,6 +27,8 @@ type fake struct {
 	keys     map[string]*api.KVPair
 	sessions map[string]struct{}
 	changed  chan struct{}
+	requests int // answered so far
+	bytes    int // in their responses
 	faults   []*fault
 	trouble  func() *fault // of all other requests, if it is not nil
 }
@@ -75,16 +77,16 @@ func openOver(t *testing.T, serve roundTripper) *Backend {
 }
 
 // tickets are the tickets of a lock.
-func (f *fake) tickets(t *testing.T, key string) []ticket {
+func (f *fake) tickets(t *testing.T, key string) []*ticket {
 	t.Helper()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	base := lockBase(defaultPrefix, key)
-	st, err := parseState(base, f.list(base))
+	base := defaultPrefix + codec.Escape(key) + "/"
+	st, err := parseSnapshot(base, f.list(base))
 	if err != nil {
 		t.Fatal(err)
 	}
-	return st.list
+	return st.queue
 }
 
 // destroy destroys a session, once the backend has had time to watch it.
@@ -190,7 +192,7 @@ func (f *fake) answer(r *http.Request, ops api.TxnOps) *http.Response {
 	wait, _ := time.ParseDuration(strings.TrimSuffix(r.URL.Query().Get("wait"), "ms") + "ms")
 	for end := time.Now().Add(wait); after > 0; {
 		f.mu.Lock()
-		index, changed := f.index, f.changed
+		index, changed := f.indexOf(r), f.changed
 		f.mu.Unlock()
 		if index > after || !time.Now().Before(end) {
 			break
@@ -210,13 +212,16 @@ func (f *fake) answer(r *http.Request, ops api.TxnOps) *http.Response {
 	switch name, isKV := strings.CutPrefix(path, "kv/"); {
 	case isKV:
 		kvs := f.list(name)
+		if q := r.URL.Query(); !q.Has("recurse") && !q.Has("keys") {
+			kvs = slices.DeleteFunc(kvs, func(kv *api.KVPair) bool { return kv.Key != name })
+		}
 		out = kvs
 		if r.URL.Query().Has("keys") {
 			var names []string
 			for _, kv := range kvs {
-				names = append(names, kv.Key)
+				names = append(names, name+strings.SplitAfter(kv.Key[len(name):], "/")[0])
 			}
-			out = names
+			out = slices.Compact(names)
 		}
 		if len(kvs) == 0 {
 			status = http.StatusNotFound
@@ -244,10 +249,20 @@ func (f *fake) answer(r *http.Request, ops api.TxnOps) *http.Response {
 	if err != nil {
 		panic(err)
 	}
+	f.requests++
+	f.bytes += len(body)
 	return &http.Response{
 		StatusCode: status, Body: io.NopCloser(bytes.NewReader(body)), Request: r,
-		Header: http.Header{"X-Consul-Index": {fmt.Sprint(max(f.index, 1))}, "X-Consul-Lastcontact": {"0"}, "X-Consul-Knownleader": {"true"}},
+		Header: http.Header{"X-Consul-Index": {fmt.Sprint(f.indexOf(r))}, "X-Consul-Lastcontact": {"0"}, "X-Consul-Knownleader": {"true"}},
 	}
+}
+
+// indexOf returns the index of a query's result. The mutex is held.
+func (f *fake) indexOf(r *http.Request) uint64 {
+	if kv := f.keys[strings.TrimPrefix(r.URL.Path, "/v1/kv/")]; kv != nil {
+		return kv.ModifyIndex
+	}
+	return max(f.index, 1)
 }
 
 // txn carries out a transaction, or nothing of it. The mutex is held.
@@ -284,8 +299,8 @@ func (f *fake) txn(ops api.TxnOps) (int, api.TxnResponse) {
 			ok = alive && (kv == nil || kv.Session == "" || kv.Session == op.Session)
 		}
 		if !ok {
-			f.keys = before
-			return http.StatusConflict, api.TxnResponse{Errors: api.TxnErrors{{OpIndex: i, What: "refused"}}}
+			out.Errors = append(out.Errors, &api.TxnError{OpIndex: i, What: "refused"})
+			continue
 		}
 		switch op.Verb {
 		case api.KVDelete, api.KVDeleteCAS:
@@ -309,6 +324,10 @@ func (f *fake) txn(ops api.TxnOps) (int, api.TxnResponse) {
 			result.Value = nil
 			out.Results = append(out.Results, &api.TxnResult{KV: &result})
 		}
+	}
+	if len(out.Errors) > 0 {
+		f.keys = before
+		return http.StatusConflict, api.TxnResponse{Errors: out.Errors}
 	}
 	close(f.changed)
 	f.changed = make(chan struct{})

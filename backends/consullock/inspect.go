@@ -1,205 +1,154 @@
 package consullock
 
 import (
+	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
-	"github.com/hashicorp/consul/api"
-
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/tickets"
 )
 
-const defaultListLimit = 1000
+const (
+	defaultListLimit = 1000
+	// listingLifetime is how long later pages reuse the key names of a large listing.
+	listingLifetime = 5 * time.Second
+)
 
-// Inspect implements [driver.Inspector]. Held and Waiting compare the clock of
-// the machine that asked for the lock with that of this one, as Consul keeps no
-// times; nothing is decided by them. Remaining is not told, as Consul does not
-// tell it.
+// Inspect implements [driver.Inspector]. Consul stores no times, so Held and Waiting
+// compare the owner's clock with the caller's, and Remaining is zero.
 func (b *Backend) Inspect(ctx context.Context, key string) (driver.KeyInfo, error) {
-	if err := b.enter(ctx); err != nil {
-		return driver.KeyInfo{}, err
-	}
-	st, err := b.read(ctx, key)
-	if err == nil {
-		err = checkFormat(st.list)
-	}
+	snap, err := b.inspect(ctx, key)
 	if err != nil {
 		return driver.KeyInfo{}, err
 	}
-	return describe(key, st.list), nil
+	return snap.describe(key), nil
 }
 
-// describe describes a lock by its tickets.
-func describe(key string, list []ticket) driver.KeyInfo {
-	info := driver.KeyInfo{Key: key}
-	now := time.Now()
-	n := holders(list)
-	for i, t := range list {
-		info.Limit = list[0].limit
-		v, err := parseValue(t.value)
-		age := max(now.Sub(v.made), 0)
-		if err != nil {
-			age = 0
-		}
-		if i < n {
-			info.Holders = append(info.Holders, driver.HolderInfo{Owner: t.owner, Token: int64(t.create), Mode: t.mode, TTL: v.ttl, Held: age})
-		} else {
-			info.Waiters = append(info.Waiters, driver.WaiterInfo{Owner: t.owner, Mode: t.mode, Waiting: age})
-		}
+// inspect reads a lock, and fails if it has a record in an unknown format.
+func (b *Backend) inspect(ctx context.Context, key string) (snapshot, error) {
+	if err := b.ready(ctx); err != nil {
+		return snapshot{}, err
+	}
+	snap, err := b.read(ctx, b.base(key))
+	return snap, cmp.Or(err, checkFormat(snap.queue))
+}
+
+// describe omits orphans, but the tickets that they block are still waiters.
+func (s snapshot) describe(key string) driver.KeyInfo {
+	info := tickets.Describe(key, s.queue, (*ticket).describe)
+	info.Holders = slices.DeleteFunc(info.Holders, func(h driver.HolderInfo) bool { return h.Owner == "" })
+	info.Waiters = slices.DeleteFunc(info.Waiters, func(w driver.WaiterInfo) bool { return w.Owner == "" })
+	if len(info.Holders)+len(info.Waiters) == 0 {
+		return driver.KeyInfo{Key: key}
 	}
 	return info
 }
 
-// List implements [driver.Inspector]. Consul has no pages: all names of keys that
-// begin with the prefix are read at once. Remaining is not told.
-func (b *Backend) List(ctx context.Context, prefix, after string, limit int) ([]driver.KeyInfo, error) {
-	if err := b.enter(ctx); err != nil {
+func (t *ticket) describe() (info driver.HolderInfo) {
+	if !t.orphaned() {
+		info = driver.HolderInfo{Owner: t.owner, Token: int64(t.create), Mode: t.Mode, TTL: t.ttl}
+	}
+	if !t.created.IsZero() {
+		info.Held = max(time.Since(t.created), 0)
+	}
+	return info
+}
+
+// List implements [driver.Inspector]. Consul has no pagination, so the first page
+// reads all key names with the prefix. If there are more than 1,000, later pages
+// reuse them for up to five seconds and can miss locks that are newer.
+func (b *Backend) List(ctx context.Context, prefix, after string, limit int) (page []driver.KeyInfo, err error) {
+	if err := b.ready(ctx); err != nil {
 		return nil, err
 	}
 	if limit <= 0 {
 		limit = defaultListLimit
 	}
+	keys := b.listing.load(prefix)
+	if after == "" || keys == nil {
+		if keys, err = b.listKeys(ctx, prefix); err != nil {
+			return nil, err
+		}
+	}
+	first, _ := slices.BinarySearch(keys, after+"\x00")
+	// The chunk grows, so that idle keys cost a small page no more than a large one.
+	for keys, size := keys[first:], 1; len(keys) > 0 && len(page) < limit; size *= 2 {
+		size = min(max(size, limit-len(page)), len(keys), maxTxnOps)
+		if page, err = b.fillPage(ctx, page, keys[:size], limit); err != nil {
+			return nil, err
+		}
+		keys = keys[size:]
+	}
+	return page, nil
+}
+
+// listKeys returns the sorted keys with a prefix that have any record.
+func (b *Backend) listKeys(ctx context.Context, prefix string) (keys []string, err error) {
+	start := time.Now()
 	var names []string
-	err := b.call(ctx, func(ctx context.Context) (err error) {
-		names, _, err = b.client.KV().Keys(b.opts.Prefix+escape(prefix), "", consistent(ctx))
+	err = b.call(ctx, b.slots, func() error {
+		names, _, err = b.client.KV().Keys(b.opts.Prefix+codec.Escape(prefix), "/", consistent(ctx))
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
-	var keys []string
 	for _, name := range names {
-		rest, ok := strings.CutPrefix(name, b.opts.Prefix)
-		escaped, rest, _ := strings.Cut(rest, "/")
-		key, plain := unescape(escaped)
-		if !ok || !plain || key == "" || rest != lockName && !strings.HasPrefix(rest, waitSection) ||
-			!strings.HasPrefix(key, prefix) || key <= after && after != "" {
-			continue
+		escaped, isLock := strings.CutSuffix(strings.TrimPrefix(name, b.opts.Prefix), "/")
+		if key, ok := codec.Unescape(escaped); ok && isLock && strings.HasPrefix(key, prefix) {
+			keys = append(keys, key)
 		}
-		keys = append(keys, key)
 	}
 	slices.Sort(keys)
-	keys = slices.Compact(keys)
-	var found []driver.KeyInfo
-	for len(keys) > 0 && len(found) < limit {
-		n := min(len(keys), maxReads, limit-len(found))
-		some, err := b.describeAll(ctx, keys[:n])
-		if err != nil {
-			return nil, err
-		}
-		found = append(found, some...)
-		keys = keys[n:]
-	}
-	return found, nil
+	b.listing.store(prefix, keys, start)
+	return keys, nil
 }
 
-// describeAll describes some locks, with one question for all.
-func (b *Backend) describeAll(ctx context.Context, keys []string) ([]driver.KeyInfo, error) {
-	ops := make(api.TxnOps, len(keys))
+// fillPage reads some locks in one request, and adds those that are in use to a page.
+func (b *Backend) fillPage(ctx context.Context, page []driver.KeyInfo, keys []string, limit int) ([]driver.KeyInfo, error) {
+	bases := make([]string, len(keys))
 	for i, key := range keys {
-		ops[i] = &api.TxnOp{KV: &api.KVTxnOp{Verb: api.KVGetTree, Key: lockBase(b.opts.Prefix, key)}}
+		bases[i] = b.base(key)
 	}
-	var results api.TxnResults
-	err := b.call(ctx, func(ctx context.Context) error {
-		ok, resp, _, err := b.client.Txn().Txn(ops, consistent(ctx))
-		if err != nil {
-			return err
+	kvs, err := b.readPrefixes(ctx, b.slots, bases...)
+	for i := 0; i < len(keys) && len(page) < limit && err == nil; i++ {
+		snap, foreign := parseSnapshot(bases[i], kvs)
+		if foreign != nil {
+			continue
 		}
-		if !ok {
-			return refusedRead(resp)
+		err = checkFormat(snap.queue)
+		if info := snap.describe(keys[i]); info.Limit != 0 {
+			page = append(page, info)
 		}
-		results = resp.Results
+	}
+	return page, err
+}
+
+// listing keeps the key names that were read last.
+type listing struct {
+	mu     sync.Mutex
+	prefix string
+	keys   []string
+	readAt time.Time
+}
+
+func (l *listing) load(prefix string) []string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.prefix != prefix || len(l.keys) <= defaultListLimit || time.Since(l.readAt) > listingLifetime {
 		return nil
-	})
-	if err != nil {
-		return nil, err
 	}
-	groups := make(map[string][]*api.KVPair)
-	for _, r := range results {
-		name, _, _ := strings.Cut(strings.TrimPrefix(r.KV.Key, b.opts.Prefix), "/")
-		groups[name] = append(groups[name], r.KV)
-	}
-	var found []driver.KeyInfo
-	for _, key := range keys {
-		// A foreign key among those of a lock is none of this one's business.
-		st, err := parseState(lockBase(b.opts.Prefix, key), groups[escape(key)])
-		if err != nil || len(st.list) == 0 {
-			continue
-		}
-		if err := checkFormat(st.list); err != nil {
-			return nil, err
-		}
-		found = append(found, describe(key, st.list))
-	}
-	return found, nil
+	return l.keys
 }
 
-func refusedRead(resp *api.TxnResponse) error {
-	if len(resp.Errors) > 0 {
-		return fmt.Errorf("the server rejected a read: %s", resp.Errors[0].What)
+func (l *listing) store(prefix string, keys []string, readAt time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !readAt.Before(l.readAt) {
+		l.prefix, l.keys, l.readAt = prefix, keys, readAt
 	}
-	return errors.New("the server rejected a read without a reason")
-}
-
-// ForceRelease implements [driver.Forcer].
-func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) ([]driver.HolderInfo, error) {
-	if err := b.enter(ctx); err != nil {
-		return nil, err
-	}
-	st, err := b.read(ctx, key)
-	if err == nil {
-		err = checkFormat(st.list)
-	}
-	if err != nil {
-		return nil, err
-	}
-	var removed []driver.HolderInfo
-	for _, h := range describe(key, st.list).Holders {
-		if token != 0 && h.Token != token {
-			continue
-		}
-		lease := driver.Lease{Key: key, Owner: h.Owner, Token: h.Token}
-		gone, err := b.force(ctx, &lease)
-		if err != nil {
-			return removed, err
-		}
-		if gone {
-			removed = append(removed, h)
-		}
-	}
-	return removed, nil
-}
-
-// force removes a grant, and says whether it was there.
-func (b *Backend) force(ctx context.Context, lease *driver.Lease) (bool, error) {
-	b.mu.Lock()
-	e := b.entry(lease.Key, lease.Owner)
-	if e != nil && int64(e.create) != lease.Token {
-		e = nil
-	}
-	granted := e != nil && e.granted
-	b.mu.Unlock()
-	err := b.delete(ctx, lease)
-	if errors.Is(err, driver.ErrLost) {
-		return false, nil
-	}
-	if err != nil {
-		return false, err
-	}
-	if granted {
-		// It is one of ours, which is to be told.
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		if l := b.listeners[e.manager]; l != nil {
-			l.tell(driver.Event{
-				Kind: driver.EventLost, Lease: driver.Lease{Key: e.key, Owner: e.owner},
-				Err: &driver.LostError{Key: lease.Key, Token: lease.Token, Reason: driver.ReasonGone},
-			})
-		}
-	}
-	return true, nil
 }

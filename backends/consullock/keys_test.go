@@ -8,6 +8,8 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/doctor"
+	"github.com/go-dlm/dlm/internal/backend/tickets"
 )
 
 func FuzzEscape(f *testing.F) {
@@ -15,8 +17,8 @@ func FuzzEscape(f *testing.F) {
 		f.Add(s, s+"x")
 	}
 	f.Fuzz(func(t *testing.T, a, b string) {
-		x, y := escape(a), escape(b)
-		if got, ok := unescape(x); !ok || got != a {
+		x, y := codec.Escape(a), codec.Escape(b)
+		if got, ok := codec.Unescape(x); !ok || got != a {
 			t.Errorf("%q becomes %q and then %q, %t", a, x, got, ok)
 		}
 		if (x == y) != (a == b) {
@@ -28,7 +30,7 @@ func FuzzEscape(f *testing.F) {
 		if strings.ContainsAny(x, "/ %?#\x00") || x == "." || x == ".." || strings.HasPrefix(x, "=s") {
 			t.Errorf("%q becomes %q", a, x)
 		}
-		if got, ok := unescape(a); ok && escape(got) != a {
+		if got, ok := codec.Unescape(a); ok && codec.Escape(got) != a {
 			t.Errorf("%q is read as %q", a, got)
 		}
 	})
@@ -37,7 +39,7 @@ func FuzzEscape(f *testing.F) {
 func TestUnescape(t *testing.T) {
 	t.Parallel()
 	for _, s := range []string{"=", "=2", "=2f", "=41", "a/b", "=zz", ".", "=+1"} {
-		if got, ok := unescape(s); ok {
+		if got, ok := codec.Unescape(s); ok {
 			t.Errorf("%q is read as %q", s, got)
 		}
 	}
@@ -45,13 +47,13 @@ func TestUnescape(t *testing.T) {
 
 func TestValue(t *testing.T) {
 	t.Parallel()
-	v := value{ttl: 1500 * time.Millisecond, made: time.UnixMilli(12345), owner: "o w/n", manager: ""}
-	got, err := parseValue(v.String())
-	if err != nil || got != v {
-		t.Errorf("%q is read as %+v, %v", v.String(), got, err)
+	v := value{ttl: 1500 * time.Millisecond, created: time.UnixMilli(12345), owner: "o w/n", manager: ""}
+	got, ok := parseValue(string(v.encode()))
+	if !ok || got != v {
+		t.Errorf("%q is read as %+v, %v", v.encode(), got, ok)
 	}
 	for _, text := range []string{"", "1 2 3", "x 2 a b", "1 x a b", "1 2 / b", "1 2 a b c"} {
-		if got, err := parseValue(text); err == nil {
+		if got, ok := parseValue(text); ok {
 			t.Errorf("%q is read as %+v", text, got)
 		}
 	}
@@ -59,33 +61,33 @@ func TestValue(t *testing.T) {
 
 func pair(name string, create uint64, mode driver.Mode, limit int) *api.KVPair {
 	return &api.KVPair{
-		Key: name, CreateIndex: create, ModifyIndex: create + 100, Session: "s", Flags: flagsOf(mode, limit),
-		Value: []byte(value{owner: "fast"}.String()),
+		Key: name, CreateIndex: create, ModifyIndex: create + 100, Session: "s", Flags: flagsOf(tickets.Kind{Mode: mode, Limit: limit}),
+		Value: value{owner: "fast"}.encode(),
 	}
 }
 
-func TestParseState(t *testing.T) {
+func TestParseSnapshot(t *testing.T) {
 	t.Parallel()
-	dead := pair("p/k/wait/dead", 1, 0, 1)
+	dead := pair("p/k/wait/dead", 10, 0, 1)
 	dead.Session = ""
-	st, err := parseState("p/k/", []*api.KVPair{
+	st, err := parseSnapshot("p/k/", []*api.KVPair{
 		pair("p/k/wait/b", 9, driver.Exclusive, 1), pair("p/k/wait/a", 8, driver.Shared, 1), pair("p/k/lock", 7, driver.Exclusive, 1),
 		{Key: "p/k/queue", ModifyIndex: 11},
 		{Key: "p/k/other"},
 		dead,
 		pair("p/kk/lock", 1, 0, 1),
 	})
-	if err != nil || st.lock != 107 || st.queue != 11 || len(st.list) != 3 {
+	if err != nil || st.marker != 11 || len(st.queue) != 4 || !st.queue[3].orphaned() || st.ownedBy("dead") != nil {
 		t.Fatalf("%+v, %v", st, err)
 	}
 	for i, owner := range []string{"fast", "a", "b"} {
-		if st.list[i].owner != owner || find(st.list, owner) != i {
-			t.Errorf("%d is %+v, want %s", i, st.list[i], owner)
+		if st.queue[i].owner != owner || st.ownedBy(owner) != st.queue[i] {
+			t.Errorf("%d is %+v, want %s", i, st.queue[i], owner)
 		}
 	}
 	foreign := pair("p/k/lock", 1, 0, 1)
 	foreign.Value, foreign.Session = []byte("x"), ""
-	if _, err := parseState("p/k/", []*api.KVPair{foreign}); !is(err, ProblemForeign) {
+	if _, err := parseSnapshot("p/k/", []*api.KVPair{foreign}); !is(err, ProblemForeign) {
 		t.Errorf("a foreign lock: %v", err)
 	}
 }
@@ -116,24 +118,25 @@ func TestHolders(t *testing.T) {
 		{"2s2", 1},
 		{"32", 1},
 	} {
-		var list []ticket
+		var list []*ticket
 		for i, k := range c.kinds {
-			one := ticket{create: uint64(i + 1), limit: 1}
+			one := &ticket{create: uint64(i + 1), Kind: mutex}
 			switch k {
 			case 's':
-				one.mode = driver.Shared
+				one.Mode = driver.Shared
 			case '2', '3':
-				one.limit = int(k - '0')
+				one.Limit = int(k - '0')
 			}
 			list = append(list, one)
 		}
-		n := holders(list)
+		snap := snapshot{queue: list}
+		n := snap.holders()
 		if n != c.want {
 			t.Errorf("%s: %d hold it, want %d", c.kinds, n, c.want)
 		}
 		for i := range list {
-			if holds(list, i) != (i < n) {
-				t.Errorf("%s: whether the ticket at %d holds it is %t", c.kinds, i, holds(list, i))
+			if snap.holds(list[i]) != (i < n) {
+				t.Errorf("%s: whether the ticket at %d holds it is %t", c.kinds, i, snap.holds(list[i]))
 			}
 		}
 	}
@@ -173,7 +176,7 @@ func TestOlder(t *testing.T) {
 		{"0.7", "1.10", true},
 		{"1", "1.10", true},
 	} {
-		if got := older(c.a, c.b); got != c.want {
+		if got := doctor.Older(c.a, c.b); got != c.want {
 			t.Errorf("%s before %s: %t", c.a, c.b, got)
 		}
 	}

@@ -18,6 +18,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
 // managedLock acquires the key "k" through a new manager.
@@ -130,7 +131,7 @@ func TestWaiterReportsUnreachableAgent(t *testing.T) {
 			t.Fatal(err)
 		}
 		f.next(&fault{what: "list dlm/k/", err: &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}})
-		if _, err := ask(t, b, "k", "w", shortTTL); !errors.As(err, new(*driver.UnreachableError)) || certain(err) {
+		if _, err := ask(t, b, "k", "w", shortTTL); !errors.As(err, new(*driver.UnreachableError)) || storeerr.HadNoEffect(err) {
 			t.Errorf("Acquire = %v, want an UnreachableError with an unknown outcome", err)
 		}
 	})
@@ -143,6 +144,23 @@ func TestLongestTTL(t *testing.T) {
 		const want = maxSession / 100 * 99
 		if left := time.Until(managedLock(t, b, nil, dlm.MaxTTL).Deadline()); left > want || left < want-time.Second {
 			t.Errorf("the deadline is %v away, want %v", left, want)
+		}
+	})
+}
+
+// A longer session can have less time left than a newer, shorter one.
+func TestMoveDoesNotShortenGrant(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const longer = shortTTL + 2*time.Second
+		f, b := newFake(t)
+		hold(t, b, "other", "o", longer)
+		time.Sleep(longer/4 - time.Millisecond)
+		lease, target := hold(t, b, "k", "o", shortTTL), f.tickets(t, "other")[0].session
+		failure := &fault{what: "session/renew/" + target, err: io.ErrUnexpectedEOF}
+		f.next(failure, failure)
+		if err := extend(t, b, lease, longer); err == nil || f.tickets(t, "k")[0].session == target {
+			t.Errorf("Extend = %v, want an error and no move to a session that ends sooner", err)
 		}
 	})
 }

@@ -5,10 +5,9 @@ import (
 	"errors"
 	"net"
 	"net/http"
-	"net/url"
 	"slices"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/consul/api"
@@ -17,7 +16,7 @@ import (
 )
 
 // Open returns a backend with a client of its own, which is closed with it. It
-// asks the server nothing yet.
+// sends no request.
 func Open(cfg *Config, opts *Options) (*Backend, error) {
 	if cfg == nil {
 		cfg = &Config{}
@@ -27,11 +26,11 @@ func Open(cfg *Config, opts *Options) (*Backend, error) {
 	}
 	dial := cfg.Dial
 	if dial == nil {
-		dial = (&net.Dialer{Timeout: dialPatience, KeepAlive: 15 * time.Second}).DialContext
+		dial = (&net.Dialer{Timeout: dialTimeout, KeepAlive: 15 * time.Second}).DialContext
 	}
 	transport := &http.Transport{
 		DialContext:         dial,
-		TLSHandshakeTimeout: dialPatience,
+		TLSHandshakeTimeout: dialTimeout,
 		MaxIdleConnsPerHost: maxCalls + maxRenewals,
 		IdleConnTimeout:     idleConnTimeout,
 	}
@@ -43,19 +42,19 @@ func Open(cfg *Config, opts *Options) (*Backend, error) {
 	client, err := api.NewClient(&api.Config{
 		Address: cfg.Addresses[0], Scheme: scheme, Token: cfg.Token, Datacenter: cfg.Datacenter,
 		HttpClient: &http.Client{
-			Transport: &inTurn{transport: transport, hosts: slices.Clone(cfg.Addresses)},
-			// The token is for whom it was given for.
+			Transport: &failover{transport: transport, hosts: slices.Clone(cfg.Addresses)},
+			// A redirect would send the token to another host.
 			CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		},
 	})
 	if err != nil {
-		return nil, invalidf("%v", err)
+		return nil, pkg.Invalidf("%v", err)
 	}
 	b, err := New(client, opts)
 	if err != nil {
 		return nil, err
 	}
-	b.free = transport.CloseIdleConnections
+	b.closeClient = transport.CloseIdleConnections
 	return b, nil
 }
 
@@ -69,31 +68,28 @@ func OpenLockManager(cfg *Config, lockConfig *dlm.LockConfig, opts *Options) (*d
 	return dlm.NewManager(b, lockConfig)
 }
 
-const dialPatience = 3 * time.Second
+const dialTimeout = 3 * time.Second
 
 // idleConnTimeout is short because all processes of a host share the agent's
 // connection limit. A backend that only waits keeps just its blocking query open.
 const idleConnTimeout = time.Second
 
-// inTurn sends requests to one of several agents: to the same as long as it
-// answers. What was not sent goes to the next at once, and what may have been is
-// never repeated.
-type inTurn struct {
+// failover sends requests to one of several agents, until that fails. A request that
+// was not sent goes to the next agent at once. Any other is never repeated.
+type failover struct {
 	transport *http.Transport
 	hosts     []string
 
-	mu      sync.Mutex
-	current int
+	current atomic.Int64 // index into hosts
 }
 
 // RoundTrip implements [http.RoundTripper].
-func (t *inTurn) RoundTrip(req *http.Request) (*http.Response, error) {
+func (t *failover) RoundTrip(req *http.Request) (*http.Response, error) {
 	var errs []error
 	for range t.hosts {
-		host, n := t.pick()
+		n := t.current.Load()
+		host := t.hosts[n]
 		one := req.Clone(req.Context())
-		one.URL = &url.URL{}
-		*one.URL = *req.URL
 		one.URL.Host, one.Host = host, host
 		if req.Body != nil && req.GetBody != nil {
 			body, err := req.GetBody()
@@ -129,17 +125,5 @@ func notSent(err error) bool {
 	return ok && op.Op == "dial" || strings.Contains(err.Error(), "TLS handshake timeout")
 }
 
-func (t *inTurn) pick() (string, int) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.hosts[t.current], t.current
-}
-
-// next gives up on one, unless somebody else has.
-func (t *inTurn) next(from int) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.current == from {
-		t.current = (from + 1) % len(t.hosts)
-	}
-}
+// next moves on from an agent, unless another request already has.
+func (t *failover) next(from int64) { t.current.CompareAndSwap(from, (from+1)%int64(len(t.hosts))) }

@@ -3,13 +3,10 @@ package consullock
 import (
 	"context"
 	"crypto/tls"
-	"fmt"
 	"net"
 	"strings"
 	"time"
 	"unicode/utf8"
-
-	"github.com/go-dlm/dlm/driver"
 )
 
 // Options configures a backend. Nil means the defaults, and so does the zero
@@ -39,8 +36,8 @@ type Options struct {
 	// to each acquisition. It must be at most 60s.
 	//
 	// Defaults to 0, because Consul expires a session a whole TTL after the holder's
-	// deadline. If the ACL token cannot use the node dlm-locks, the delay is raised to
-	// the session's TTL; see the package documentation.
+	// deadline. If the ACL token cannot use the node dlm-locks, all its locks are
+	// also delayed by the session's TTL, up to 60s; see the package documentation.
 	LockDelay time.Duration
 }
 
@@ -80,7 +77,7 @@ func (o *Options) withDefaults() (Options, error) {
 		{"LockDelay", opts.LockDelay, 0, maxLockDelay},
 	} {
 		if d.value < d.least || d.value > d.most {
-			return opts, invalidf("Options.%s is %v, must be between %v and %v", d.name, d.value, d.least, d.most)
+			return opts, pkg.Invalidf("Options.%s is %v, must be between %v and %v", d.name, d.value, d.least, d.most)
 		}
 	}
 	opts.WaiterTTL = max(opts.WaiterTTL, opts.MinSessionTTL)
@@ -89,17 +86,17 @@ func (o *Options) withDefaults() (Options, error) {
 
 func checkPrefix(prefix string) error {
 	if len(prefix) > maxPrefixLen {
-		return invalidf("Options.Prefix has %d bytes, must have at most %d", len(prefix), maxPrefixLen)
+		return pkg.Invalidf("Options.Prefix has %d bytes, must have at most %d", len(prefix), maxPrefixLen)
 	}
 	for _, c := range prefix {
 		if c == utf8.RuneError || !strings.ContainsRune("-_.:/", c) && (c < '0' || c > 'z' || c > '9' && c < 'A' || c > 'Z' && c < 'a') {
-			return invalidf("Options.Prefix is %q, must have only letters, digits and characters of -_.:/", prefix)
+			return pkg.Invalidf("Options.Prefix is %q, must have only letters, digits and characters of -_.:/", prefix)
 		}
 	}
 	parts := strings.SplitSeq(strings.TrimSuffix(prefix, "/"), "/")
 	for part := range parts {
 		if part == "" || part == "." || part == ".." {
-			return invalidf("Options.Prefix is %q, must not begin with a slash, nor have a part that is empty, . or ..", prefix)
+			return pkg.Invalidf("Options.Prefix is %q, must not begin with a slash, nor have a part that is empty, . or ..", prefix)
 		}
 	}
 	return nil
@@ -128,25 +125,21 @@ const maxAddresses = 64
 // Validate checks a configuration and options as [Open] does, and opens nothing.
 func (c *Config) Validate(opts *Options) error {
 	if len(c.Addresses) == 0 || len(c.Addresses) > maxAddresses {
-		return invalidf("Config.Addresses has %d addresses, must have between 1 and %d", len(c.Addresses), maxAddresses)
+		return pkg.Invalidf("Config.Addresses has %d addresses, must have between 1 and %d", len(c.Addresses), maxAddresses)
 	}
 	for i, a := range c.Addresses {
 		host, port, err := net.SplitHostPort(a)
 		if err != nil || host == "" || port == "" || strings.ContainsAny(a, "/, @") {
-			return invalidf("Config.Addresses[%d] is %q, must be host:port", i, a)
+			return pkg.Invalidf("Config.Addresses[%d] is %q, must be host:port", i, a)
 		}
 	}
 	for _, f := range []struct{ name, text string }{{"Token", c.Token}, {"Datacenter", c.Datacenter}} {
 		for _, r := range f.text {
 			if r <= ' ' || r >= 0x7f {
-				return invalidf("Config.%s must have only printable ASCII characters and no spaces", f.name)
+				return pkg.Invalidf("Config.%s must have only printable ASCII characters and no spaces", f.name)
 			}
 		}
 	}
 	_, err := opts.withDefaults()
 	return err
-}
-
-func invalidf(format string, args ...any) error {
-	return fmt.Errorf("%w: consullock: "+format, append([]any{driver.ErrInvalid}, args...)...)
 }

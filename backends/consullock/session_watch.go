@@ -1,65 +1,53 @@
 package consullock
 
 import (
-	"context"
 	"time"
 
-	"github.com/hashicorp/consul/api"
+	"github.com/go-dlm/dlm/internal/backend/task"
 )
+
+// sessionWatchDelay is how long a lock is held before its session is watched.
+const sessionWatchDelay = 100 * time.Millisecond
+
+// watchSession detects that a session was destroyed, by its guard key. The query
+// occupies a connection, so it runs only for holders. Waiters find out when they poll.
+func (b *Backend) watchSession(s *session) {
+	ctx := s.Context()
+	var index uint64
+	for failures := 0; b.awaitHolder(s); {
+		kv, next, err := b.awaitKey(ctx, s.GuardKey, index)
+		if err == nil && (kv == nil || kv.Session != s.ID) {
+			err = b.sessions.Renew(ctx, s) // ends the session if it is really gone
+		}
+		if err == nil {
+			index, failures = next, 0
+		} else {
+			index, failures = 0, failures+1
+			_ = task.Sleep(ctx, task.Backoff(failures))
+		}
+	}
+}
 
 // awaitHolder blocks until s holds a lock, and returns false if s ends first.
 func (b *Backend) awaitHolder(s *session) bool {
-	for s.ctx.Err() == nil && !b.hasHolder(s) {
+	ctx := s.Context()
+	for ctx.Err() == nil && !b.hasHolder(s) {
 		select {
-		case <-s.ctx.Done():
-		case <-s.granted:
-			sleep(s.ctx, sessionWatchDelay)
+		case <-ctx.Done():
+		case <-s.Data.granted:
+			_ = task.Sleep(ctx, sessionWatchDelay)
 		}
 	}
-	return s.ctx.Err() == nil
+	return ctx.Err() == nil
 }
 
 func (b *Backend) hasHolder(s *session) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for e := range s.entries {
+	for e := range s.Tickets() {
 		if e.granted {
 			return true
 		}
 	}
 	return false
-}
-
-// watchSession detects that a session was destroyed. Its blocking query occupies a
-// connection, so it runs only for holders: waiters watch their tickets anyway.
-func (b *Backend) watchSession(s *session) {
-	var index uint64
-	for failures := 0; b.awaitHolder(s); {
-		ctx, cancel := context.WithTimeout(s.ctx, sessionWait+sessionWait/16+3*time.Second)
-		var entry *api.SessionEntry
-		var meta *api.QueryMeta
-		err := guard(ctx, func(ctx context.Context) (err error) {
-			entry, meta, err = b.client.Session().Info(s.id, (&api.QueryOptions{WaitIndex: index, WaitTime: sessionWait}).WithContext(ctx))
-			return err
-		})
-		cancel()
-		switch {
-		case err != nil:
-			failures++
-			sleep(s.ctx, backoff(failures))
-			continue
-		case entry == nil:
-			// It may be a new leader that does not know the session yet.
-			ctx, cancel := context.WithTimeout(s.ctx, sessionPatience)
-			_ = b.renew(ctx, s) // or it is asked again
-			cancel()
-			sleep(s.ctx, backoff(1))
-		}
-		failures = 0
-		if meta.LastIndex < index {
-			index = 0
-		} else {
-			index = meta.LastIndex
-		}
-	}
 }

@@ -3,13 +3,9 @@
 package consullock_test
 
 import (
-	"bytes"
-	"context"
 	"fmt"
-	"net"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -25,9 +21,15 @@ func TestConformanceThree(t *testing.T) {
 	conformance(t, servers.StartConsulCluster(t, 3, nil), consullock.Options{})
 }
 
-// A token that cannot use the node dlm-locks acquires through the delay key.
+// With a lock-delay, exclusive locks are acquired through the delay key.
 func TestConformanceLockDelay(t *testing.T) {
 	conformance(t, servers.StartConsulCluster(t, 1, nil), consullock.Options{LockDelay: time.Millisecond})
+}
+
+// A token that cannot use the node dlm-locks leaves orphans when its sessions end.
+func TestConformanceAgentNode(t *testing.T) {
+	list := servers.StartConsulCluster(t, 1, &servers.ConsulConfig{ACL: true})
+	conformance(t, list, consullock.Options{}, via(token(t, list[0], keyRule+sessionRule), list...))
 }
 
 // The leader goes while locks are held and waited for: nobody loses anything.
@@ -108,27 +110,6 @@ func TestCutOff(t *testing.T) {
 			r.Release(r.Acquire(a, "k", ttl))
 		})
 	}
-}
-
-// counter counts requests.
-type counter struct{ n atomic.Int64 }
-
-func (c *counter) dial(ctx context.Context, network, addr string) (net.Conn, error) {
-	var d net.Dialer
-	conn, err := d.DialContext(ctx, network, addr)
-	return &counted{conn, c}, err
-}
-
-type counted struct {
-	net.Conn
-	counter *counter
-}
-
-func (c *counted) Write(p []byte) (int, error) {
-	if bytes.HasPrefix(p, []byte("PUT /")) || bytes.HasPrefix(p, []byte("GET /")) {
-		c.counter.n.Add(1)
-	}
-	return c.Conn.Write(p)
 }
 
 func TestManyWaiters(t *testing.T) {

@@ -24,20 +24,24 @@ var awaitsExpiry = regexp.MustCompile(`Patterns|Dead(Waiter|Come)|Dies|Expired|F
 
 // harness is the harness of servers that each client reaches through proxies of
 // its own.
-func harness(tb testing.TB, list []*servers.Consul, opts consullock.Options) *drivertest.Harness {
+func harness(tb testing.TB, list []*servers.Consul, opts consullock.Options, change ...func(*consullock.Config, *consullock.Options)) *drivertest.Harness {
 	opts.Prefix, opts.WaiterTTL = newPrefix(), unit
 	if awaitsExpiry.MatchString(tb.Name()) {
 		opts.MinSessionTTL = unit
 	}
 	// Some cases give a first acquisition a quarter of the unit, session included.
 	return rig.Harness(tb, 3*time.Second, func(n *rig.Network) (driver.Backend, error) {
-		return consullock.Open(config(list, n), &opts)
+		cfg, opts := config(list, n), opts
+		for _, c := range change {
+			c(cfg, &opts)
+		}
+		return consullock.Open(cfg, &opts)
 	})
 }
 
-func conformance(t *testing.T, list []*servers.Consul, opts consullock.Options) {
+func conformance(t *testing.T, list []*servers.Consul, opts consullock.Options, change ...func(*consullock.Config, *consullock.Options)) {
 	drivertest.Run(t, func(t *testing.T) *drivertest.Harness {
-		h := harness(t, list, opts)
+		h := harness(t, list, opts, change...)
 		if path.Base(t.Name()) == "StormWithFaults" {
 			// It lasts about twenty units, and expects locks to be lost anyway.
 			h.Unit = longtest.Pick(time.Second, h.Unit)

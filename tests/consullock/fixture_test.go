@@ -148,6 +148,7 @@ func TestOneServer(t *testing.T) {
 		"AnswerIsLost":              testAnswerIsLost,
 		"ManyLocksAreWaitedFor":     testManyLocksAreWaitedFor,
 		"WaiterUnderLockDelay":      testWaiterUnderLockDelay,
+		"NoHerd":                    testNoHerd,
 		"Close":                     testClose,
 		"ForeignKeys":               testForeignKeys,
 		"UnknownFormat":             testUnknownFormat,

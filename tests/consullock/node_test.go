@@ -3,11 +3,13 @@ package consullock_test
 import (
 	"fmt"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/consul/api"
 
+	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/consullock"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/tests/servers"
@@ -97,6 +99,51 @@ func TestAgentLeaves(t *testing.T) {
 	}
 }
 
+// A session on an agent's node ends early. Its locks of every kind stay blocked until
+// their deadlines, also for a client whose token can use the node dlm-locks.
+func TestAgentSessionEndsEarly(t *testing.T) {
+	t.Parallel()
+	const ttl = 5 * time.Second
+	r := newFixture(t, servers.StartConsulCluster(t, 1, &servers.ConsulConfig{ACL: true}))
+	s := r.server()
+	limited := via(token(t, s, keyRule+fmt.Sprintf(`session %q { policy = "write" }`, s.Node())), s)
+	holder, other := r.open(nil, limited), r.manager(nil)
+
+	long := r.Granted(holder, driver.Request{Key: "long", Owner: "a", TTL: time.Hour, Limit: 1})
+	if lasts := long.TTL - long.Age - long.TTL/100; lasts > time.Minute || lasts < 59*time.Second {
+		t.Errorf("the lease lasts %v, want the longest lock-delay less the drift margin", lasts)
+	}
+	r.Granted(r.open(nil), driver.Request{Key: "permit", Owner: "b", TTL: time.Hour, Limit: 2})
+	reqs := []driver.Request{{Key: "exclusive", Limit: 1}, {Key: "shared", Limit: 1, Mode: driver.Shared}, {Key: "permit", Limit: 2}}
+	deadline := time.Now().Add(ttl)
+	for _, req := range reqs {
+		req.Owner, req.TTL = "a", ttl
+		r.Granted(holder, req)
+	}
+	r.Must(holder.Close())
+	session := r.tickets("long")[0].Session
+	r.destroy(session)
+	r.destroy(r.tickets("shared")[0].Session)
+
+	r.Refused(r.open(nil), driver.Request{Key: "long", Owner: "c", TTL: ttl, Limit: 1})
+	if locks, err := other.ListLocks(r.Ctx(), "long", "", 0); err != nil || len(locks) > 0 {
+		t.Errorf("ListLocks = %+v, %v, want no holder", locks, err)
+	}
+	var waiters sync.WaitGroup
+	for _, req := range reqs {
+		ctx := r.Ctx()
+		waiters.Go(func() {
+			_, err := other.Acquire(ctx, req.Key, time.Minute, &dlm.AcquireOptions{Limit: req.Limit})
+			if early := time.Until(deadline); err != nil || early > 0 {
+				t.Errorf("Acquire(%q) = %v, %v before the holder's deadline", req.Key, err, early)
+			}
+		})
+	}
+	waiters.Wait()
+	r.Acquire(r.manager(nil, limited), "next", time.Minute)
+	r.Until("the next process has deleted the guard key", func() bool { return len(r.keys("=s/"+session)) == 0 })
+}
+
 // Every policy can lock and excludes the others. The cases build on each other.
 func TestNodePermissions(t *testing.T) {
 	t.Parallel()
@@ -119,6 +166,7 @@ func TestNodePermissions(t *testing.T) {
 		if f := r.Finding(b, "node"); f.Severity != c.want {
 			t.Errorf("%s: %+v, want severity %v", c.name, f, c.want)
 		}
+		r.Must(b.Close())
 		if left := r.keys("k/"); len(left) > 0 {
 			t.Errorf("%s: left behind: %+v", c.name, left)
 		}

@@ -1,12 +1,12 @@
 package consullock_test
 
 import (
-	"sync"
 	"testing"
 
 	"github.com/go-dlm/dlm/backends/consullock"
 	"github.com/go-dlm/dlm/driver/drivertest"
 	"github.com/go-dlm/dlm/patterntest"
+	"github.com/go-dlm/dlm/tests/rig"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -14,13 +14,9 @@ import (
 func TestPatterns(t *testing.T) {
 	list := servers.StartConsulCluster(t, 1, nil)
 	// More cases at once saturate the server, and withdrawals time out.
-	slots := make(chan struct{}, 3)
-	var running sync.Map
+	admit := rig.LimitCases(3)
 	patterntest.Run(t, patterntest.Over(func(tb testing.TB) *drivertest.Harness {
-		if _, repeated := running.LoadOrStore(tb, true); !repeated {
-			slots <- struct{}{}
-			tb.Cleanup(func() { <-slots })
-		}
+		admit(tb)
 		return harness(tb, list, consullock.Options{})
 	}))
 }

@@ -54,8 +54,8 @@ func stays(t *testing.T, f *fake, b *Backend, lease driver.Lease) {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	e := b.entry(lease.Key, lease.Owner)
-	if e == nil || e.session == nil || e.session.id != list[0].session {
+	e := b.locks[lease.Key].entries[lease.Owner]
+	if e == nil || e.member.Session() == nil || e.member.Session().ID != list[0].session {
 		t.Errorf("the ticket is on session %s; the backend knows of %+v", list[0].session, e)
 	}
 }
@@ -63,7 +63,7 @@ func stays(t *testing.T, f *fake, b *Backend, lease driver.Lease) {
 // nothingLeft checks that nothing of a lock is left, neither in the store nor here.
 func nothingLeft(t *testing.T, f *fake, b *Backend, key string) {
 	t.Helper()
-	time.Sleep(2 * warm)
+	time.Sleep(3 * contentionWindow)
 	synctest.Wait()
 	if list := f.tickets(t, key); len(list) > 0 {
 		t.Errorf("left in the store: %+v", list)
@@ -73,10 +73,10 @@ func nothingLeft(t *testing.T, f *fake, b *Backend, key string) {
 	if l := b.locks[key]; l != nil {
 		t.Errorf("left here: %+v", l)
 	}
-	for _, s := range b.byID {
-		for e := range s.entries {
-			if e.key == key {
-				t.Errorf("left with session %s: %+v", s.id, e)
+	for s := range b.sessions.All() {
+		for e := range s.Tickets() {
+			if e.lock.key == key {
+				t.Errorf("left with session %s: %+v", s.ID, e)
 			}
 		}
 	}
@@ -157,8 +157,8 @@ func TestSessionEndsBeforeAnswerOfMove(t *testing.T) {
 		synctest.Wait()
 		f.destroy(session)
 		synctest.Wait()
-		lease = hold(t, b, "k", "o", shortTTL)
-		close(answer)
+		time.AfterFunc(time.Second, func() { close(answer) })
+		hold(t, b, "k", "o", shortTTL)
 		stays(t, f, b, lease)
 	})
 }
@@ -191,8 +191,8 @@ func TestLateRenewalDoesNotShorten(t *testing.T) {
 				}
 			}
 			stays(t, f, b, lease)
-			if s := b.entry("k", "o").session; s.class < longTTL {
-				t.Errorf("the lock is on a session of %v after it was extended to %v", s.class, longTTL)
+			if s := b.locks["k"].entries["o"].member.Session(); s.TTL < longTTL {
+				t.Errorf("the lock is on a session of %v after it was extended to %v", s.TTL, longTTL)
 			}
 		})
 	}
@@ -213,10 +213,10 @@ func TestOldListAfterMove(t *testing.T) {
 			done <- err
 		}()
 		synctest.Wait()
+		time.AfterFunc(time.Second, func() { close(answer) })
 		if err := extend(t, b, lease, longTTL); err != nil {
 			t.Fatal(err)
 		}
-		close(answer)
 		if err := <-done; err != nil {
 			t.Fatal(err)
 		}
@@ -298,7 +298,7 @@ func withoutQueue(t *testing.T, f *fake, b *Backend) driver.Lease {
 		t.Fatal(err)
 	}
 	lease := hold(t, b, "k", "w", shortTTL)
-	time.Sleep(2 * warm)
+	time.Sleep(3 * contentionWindow)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	delete(f.keys, "dlm/k/queue")
@@ -330,7 +330,7 @@ func TestTakingBackIsHeldUp(t *testing.T) {
 		f.next(&fault{what: "delete dlm/k/lock", err: io.ErrUnexpectedEOF}, &fault{what: "delete dlm/k/lock", hold: way})
 		for err := error(nil); !errors.Is(err, driver.ErrHeld); {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			_, err = b.Acquire(ctx, driver.Request{Key: "k", Owner: "o", TTL: shortTTL, Limit: 1, Enqueue: true})
+			_, err = b.Acquire(ctx, driver.Request{Key: "k", Owner: "o", TTL: shortTTL, Limit: 1})
 			cancel()
 			if err == nil {
 				t.Fatal("granted, though another holds it")
@@ -382,7 +382,9 @@ func TestSessionIsRenewedInUse(t *testing.T) {
 			}
 		}
 		stays(t, f, b, lease)
-		if n := len(b.byID); n != 1 {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		if n := len(f.sessions); n != 1 {
 			t.Errorf("there are %d sessions", n)
 		}
 	})
@@ -413,20 +415,18 @@ func TestRenewedWhileAsked(t *testing.T) {
 	t.Parallel()
 	_, b := newFake(t)
 	hold(t, b, "k", "o", shortTTL)
-	e := b.entry("k", "o")
-	a := acquisition{b: b, ctx: t.Context(), req: &driver.Request{Key: "k", Owner: "o", TTL: shortTTL, Limit: 1}, start: time.Now(), e: e}
+	s, err := b.session(t.Context(), shortTTL)
+	if err != nil {
+		t.Fatal(err)
+	}
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		for range 20000 {
-			b.mu.Lock()
-			e.session.sent = time.Now()
-			b.mu.Unlock()
+		for range 200 {
+			b.tryRenew(t.Context(), s)
 		}
 	})
-	for range 20000 {
-		if _, _, err := a.confirm(); err != nil {
-			t.Fatal(err)
-		}
+	for range 200 {
+		hold(t, b, "k", "o", shortTTL)
 	}
 	wg.Wait()
 }

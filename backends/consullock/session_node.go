@@ -37,11 +37,10 @@ func reportsMissingNode(resp *http.Response) bool {
 	return strings.Contains(string(start), missingNode)
 }
 
-// createSession creates s in Consul, on sessionNode if the token permits that.
-// Otherwise it uses the agent's node, with a lock-delay that covers as much of a
-// holder's lease as Consul allows.
-func (b *Backend) createSession(ctx context.Context, s *session) error {
-	s.node, s.lockDelay = sessionNode, b.opts.LockDelay
+// createOnNode creates s in Consul, on sessionNode if the token permits that.
+// Otherwise it uses the agent's node; see session_orphan.go.
+func (b *Backend) createOnNode(ctx context.Context, s *sessionInfo) error {
+	s.Data.lockDelay = b.opts.LockDelay
 	err := b.requestSession(ctx, s)
 	if err != nil && strings.Contains(err.Error(), missingNode) {
 		if err = b.registerNode(ctx); err == nil {
@@ -51,7 +50,10 @@ func (b *Backend) createSession(ctx context.Context, s *session) error {
 	if !is(err, ProblemPermission) {
 		return err
 	}
-	s.node, s.lockDelay = "", max(b.opts.LockDelay, min(s.class, maxLockDelay))
+	s.Data.onAgentNode, s.Data.lockDelay = true, max(b.opts.LockDelay, min(s.TTL, maxLockDelay))
+	if !b.usedAgentNode.Swap(true) {
+		b.tasks.Go(b.reapGuards)
+	}
 	return b.requestSession(ctx, s)
 }
 
@@ -64,20 +66,23 @@ type sessionRequest struct {
 }
 
 // requestSession sends one request to create s, and sets its ID.
-func (b *Backend) requestSession(ctx context.Context, s *session) error {
+func (b *Backend) requestSession(ctx context.Context, s *sessionInfo) error {
 	in := sessionRequest{
-		Name: "dlm", TTL: s.class.String(), Behavior: api.SessionBehaviorDelete,
-		LockDelay: s.lockDelay.String(), Node: s.node, NodeChecks: []string{},
+		Name: "dlm", TTL: s.TTL.String(), Behavior: api.SessionBehaviorDelete,
+		LockDelay: s.Data.lockDelay.String(), Node: sessionNode, NodeChecks: []string{},
+	}
+	if s.Data.onAgentNode {
+		in.Node, in.Behavior = "", api.SessionBehaviorRelease
 	}
 	var out struct{ ID string }
-	err := b.call(ctx, func(ctx context.Context) error {
-		_, err := b.client.Raw().Write("/v1/session/create", in, &out, (&api.WriteOptions{}).WithContext(ctx))
+	err := b.call(ctx, b.slots, func() error {
+		_, err := b.client.Raw().Write("/v1/session/create", in, &out, writeOptions(ctx))
 		return err
 	})
 	if err == nil && out.ID == "" {
 		return problem(ProblemNotConsul, nil, "the server created a session without an ID")
 	}
-	s.id = out.ID
+	s.ID = out.ID
 	return err
 }
 
@@ -88,9 +93,9 @@ func (b *Backend) registerNode(ctx context.Context) error {
 		Node: sessionNode, Address: sessionNodeAddress,
 		Meta: map[string]string{"description": "Owns the sessions of dlm. Deregistering it releases all locks."},
 	}
-	_, no, err := b.commit(ctx, api.TxnOps{{Node: &api.NodeTxnOp{Verb: api.NodeSet, Node: node}}})
-	if no != nil {
-		return fmt.Errorf("consullock: registering node %s: %s", sessionNode, no.says)
+	resp, err := b.txn(ctx, api.TxnOps{{Node: &api.NodeTxnOp{Verb: api.NodeSet, Node: node}}})
+	if err == nil && len(resp.Errors) > 0 {
+		return fmt.Errorf("consullock: registering node %s: %s", sessionNode, resp.Errors[0].What)
 	}
 	return err
 }

@@ -1,0 +1,153 @@
+package consullock
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/consul/api"
+
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
+)
+
+// Limits on concurrent requests, blocking queries excluded. Each request occupies
+// a connection, and an agent accepts 200 per client address by default. Renewals
+// have their own limit, so that they never queue behind other requests.
+const (
+	maxCalls    = 32
+	maxRenewals = 16
+)
+
+const (
+	// maxTxnOps is the largest transaction that every supported version accepts.
+	maxTxnOps = 64
+	// blockingWait is how long a blocking query waits. Consul adds up to a sixteenth.
+	blockingWait    = 10 * time.Second
+	blockingTimeout = blockingWait + blockingWait/16 + 3*time.Second
+)
+
+// call sends a request when a slot is free, and classifies its error.
+func (b *Backend) call(ctx context.Context, slots chan struct{}, send func() error) (err error) {
+	select {
+	case slots <- struct{}{}:
+	case <-ctx.Done():
+		return storeerr.NotApplied(noResponse(ctx))
+	}
+	defer func() { <-slots }()
+	defer pkg.Recover(&err)
+	return b.classify(ctx, send())
+}
+
+// block sends a query that waits until its result is newer than index.
+func block(ctx context.Context, index uint64, send func(*api.QueryOptions) error) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, blockingTimeout)
+	defer cancel()
+	defer pkg.Recover(&err)
+	return send((&api.QueryOptions{WaitIndex: index, WaitTime: blockingWait}).WithContext(ctx))
+}
+
+// consistent makes the leader verify its leadership before it responds.
+func consistent(ctx context.Context) *api.QueryOptions {
+	return (&api.QueryOptions{RequireConsistent: true}).WithContext(ctx)
+}
+
+func writeOptions(ctx context.Context) *api.WriteOptions {
+	return new(api.WriteOptions).WithContext(ctx)
+}
+
+// txn sends a write transaction. If the response has errors, it had no effect.
+func (b *Backend) txn(ctx context.Context, ops api.TxnOps) (resp api.TxnResponse, err error) {
+	err = b.call(ctx, b.slots, func() error {
+		// The client's Txn method does not report the HTTP status.
+		_, err := b.client.Raw().Write("/v1/txn", ops, &resp, writeOptions(ctx))
+		status, ok := errors.AsType[api.StatusError](err)
+		if !ok || status.Code != http.StatusConflict || json.Unmarshal([]byte(status.Body), &resp) != nil || len(resp.Errors) == 0 {
+			return err
+		}
+		for _, e := range resp.Errors {
+			if strings.Contains(e.What, permissionDenied) || e.OpIndex < 0 || e.OpIndex >= len(ops) {
+				return errors.New(e.What)
+			}
+		}
+		return nil
+	})
+	return resp, err
+}
+
+// pairs returns a transaction's results for the keys with a prefix.
+func pairs(results api.TxnResults, prefix string) (kvs []*api.KVPair) {
+	for _, r := range results {
+		if r.KV != nil && strings.HasPrefix(r.KV.Key, prefix) {
+			kvs = append(kvs, r.KV)
+		}
+	}
+	return kvs
+}
+
+// readPrefixes reads the keys with up to maxTxnOps prefixes in one transaction.
+func (b *Backend) readPrefixes(ctx context.Context, slots chan struct{}, prefixes ...string) (kvs []*api.KVPair, err error) {
+	ops := make(api.TxnOps, len(prefixes))
+	for i, prefix := range prefixes {
+		// Unlike get, get-tree does not fail the transaction if the key is missing.
+		ops[i] = &api.TxnOp{KV: &api.KVTxnOp{Verb: api.KVGetTree, Key: prefix}}
+	}
+	err = b.call(ctx, slots, func() error {
+		ok, resp, _, err := b.client.Txn().Txn(ops, consistent(ctx))
+		switch {
+		case err != nil:
+			return err
+		case len(resp.Errors) > 0:
+			return fmt.Errorf("the server rejected a read: %s", resp.Errors[0].What)
+		case !ok:
+			return errors.New("the server rejected a read without a reason")
+		}
+		kvs = pairs(resp.Results, "")
+		return nil
+	})
+	return kvs, err
+}
+
+// readVersions returns the modify index of each ticket that still exists.
+func (b *Backend) readVersions(ctx context.Context, slots chan struct{}, list []*ticket) (map[*ticket]uint64, error) {
+	versions := make(map[*ticket]uint64, len(list))
+	for chunk := range slices.Chunk(list, maxTxnOps) {
+		names := make([]string, len(chunk))
+		for i, t := range chunk {
+			names[i] = t.name
+		}
+		kvs, err := b.readPrefixes(ctx, slots, names...)
+		if err != nil {
+			return versions, err
+		}
+		for _, t := range chunk {
+			if i := slices.IndexFunc(kvs, func(kv *api.KVPair) bool { return kv.CreateIndex == t.create && kv.Key == t.name }); i >= 0 {
+				versions[t] = kvs[i].ModifyIndex
+			}
+		}
+	}
+	return versions, nil
+}
+
+// read returns the current snapshot of a lock.
+func (b *Backend) read(ctx context.Context, base string) (snap snapshot, err error) {
+	err = b.call(ctx, b.slots, func() error {
+		snap, err = b.querySnapshot(base, consistent(ctx))
+		return err
+	})
+	return snap, err
+}
+
+func (b *Backend) querySnapshot(base string, q *api.QueryOptions) (snapshot, error) {
+	kvs, meta, err := b.client.KV().List(base, q)
+	if err != nil {
+		return snapshot{}, err
+	}
+	snap, err := parseSnapshot(base, kvs)
+	snap.index = meta.LastIndex
+	return snap, err
+}
