@@ -7,7 +7,10 @@ import (
 	"github.com/go-zookeeper/zk"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
+
+const pkg storeerr.Package = "zklock"
 
 // Problem is what is wrong with a server, or with how it is reached.
 type Problem string
@@ -47,23 +50,14 @@ type ServerError struct {
 	Err error
 }
 
-func (e *ServerError) Error() string {
-	s := "zklock: " + string(e.Problem)
-	if e.Detail != "" {
-		s += ": " + e.Detail
-	}
-	if e.Err != nil {
-		s += ": " + e.Err.Error()
-	}
-	return s
-}
+func (e *ServerError) Error() string { return pkg.Message(string(e.Problem), e.Detail, e.Err) }
 
 // Unwrap returns what the client or the server said.
 func (e *ServerError) Unwrap() error { return e.Err }
 
-// problem makes a ServerError that repeating the call does not mend.
+// problem returns a permanent ServerError.
 func problem(p Problem, err error, detail string) error {
-	return fmt.Errorf("%w: %w", driver.ErrInvalid, &ServerError{Problem: p, Detail: detail, Err: err})
+	return storeerr.Invalid(&ServerError{Problem: p, Detail: detail, Err: err})
 }
 
 // unknownFormat is the error for a node whose name does not parse.
@@ -71,12 +65,20 @@ func unknownFormat(path string) error {
 	return problem(ProblemFormat, nil, fmt.Sprintf("node %q blocks the key; upgrade dlm, or delete the node if dlm did not create it", path))
 }
 
-// errNoReply says that a call was given up, or cut off, after it had been sent.
+// errNoReply marks a request whose outcome is unknown.
 var errNoReply = errors.New("no reply")
 
-// refusal says whether the server has answered a request by refusing it, so
-// that it certainly had no effect.
-func refusal(err error) bool {
+func noReply(cause error) error { return fmt.Errorf("zklock: %w: %w", errNoReply, cause) }
+
+func ignoreNoNode(err error) error {
+	if errors.Is(err, zk.ErrNoNode) {
+		return nil
+	}
+	return err
+}
+
+// rejected reports whether the server refused a request, which then had no effect.
+func rejected(err error) bool {
 	for _, known := range []error{
 		zk.ErrNoNode, zk.ErrNoAuth, zk.ErrBadVersion, zk.ErrNoChildrenForEphemerals, zk.ErrNodeExists,
 		zk.ErrNotEmpty, zk.ErrInvalidACL, zk.ErrAuthFailed, zk.ErrBadArguments,
@@ -88,18 +90,14 @@ func refusal(err error) bool {
 	return overQuota(err)
 }
 
-// overQuota says whether the server has refused a request for a quota. The client has
-// no name for that answer.
+// overQuota matches QuotaExceeded, for which the client has no error value.
 func overQuota(err error) bool { return err != nil && err.Error() == "unknown error: -125" }
 
-// classify says of a failed request whether it certainly had no effect, and of
-// what kind the failure is. The path is what it was about.
+// classify converts the client's error for a request on path.
 func classify(err error, path string) error {
 	switch {
 	case err == nil:
 		return nil
-	case errors.Is(err, driver.ErrNotApplied), errors.Is(err, driver.ErrInvalid), errors.Is(err, driver.ErrClosed):
-		return err
 	case errors.Is(err, zk.ErrNoAuth):
 		return problem(ProblemPermission, err, path+" (the user needs CREATE, DELETE, READ and WRITE)")
 	case errors.Is(err, zk.ErrAuthFailed):
@@ -109,14 +107,14 @@ func classify(err error, path string) error {
 	case errors.Is(err, zk.ErrNoChildrenForEphemerals):
 		return problem(ProblemParent, err, path)
 	case overQuota(err):
-		return fmt.Errorf("%w: %w", driver.ErrNotApplied, &ServerError{Problem: ProblemQuota, Detail: path})
+		return storeerr.NotApplied(&ServerError{Problem: ProblemQuota, Detail: path})
 	case errors.Is(err, zk.ErrConnectionClosed):
 		err = &driver.UnreachableError{Err: err}
 	case errors.Is(err, zk.ErrNoServer):
 		return fmt.Errorf("%w: zklock: %w", driver.ErrNotApplied, &driver.UnreachableError{Err: err})
-	case refusal(err):
+	case rejected(err):
 		return fmt.Errorf("%w: zklock: %w", driver.ErrNotApplied, err)
 	}
-	// The connection broke, or the session ended, with the request on its way.
-	return fmt.Errorf("zklock: %w: %w", errNoReply, err)
+	// The connection broke, or the session ended, with the request in flight.
+	return noReply(err)
 }

@@ -5,227 +5,152 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/go-zookeeper/zk"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/tickets"
 )
 
 const (
-	// defaultListLimit is how many keys List describes unless it is told.
 	defaultListLimit = 1000
-	// listTogether is how many keys it looks at together.
-	listTogether = 32
+	// maxClockAge is how long a reading of the leader's clock is used.
+	maxClockAge = time.Minute
 )
 
-// Inspect implements [driver.Inspector]. TTL and Remaining of holders are not
-// known and zero: they last as long as their sessions. Held and Waiting rest on
-// the leader's clock, and are zero if it cannot be read.
+// Inspect implements [driver.Inspector]. Holders last as long as their sessions,
+// so their TTL and Remaining are zero. Held and Waiting use the leader's clock,
+// and are zero if it cannot be read.
 func (b *Backend) Inspect(ctx context.Context, key string) (driver.KeyInfo, error) {
-	return onSession(ctx, b, b.primary, func(s *session) (driver.KeyInfo, error) {
+	return onSession(ctx, b, nil, func(s *session) (driver.KeyInfo, error) {
 		if err := s.sync(); err != nil {
 			return driver.KeyInfo{}, err
 		}
-		b.readClock(s)
-		return b.inspect(ctx, s, key)
+		s.refreshClock()
+		return s.inspect(ctx, key)
 	})
 }
 
-// onSession runs f with a session that is connected.
-func onSession[T any](ctx context.Context, b *Backend, sl *slot, f func(s *session) (T, error)) (T, error) {
-	var none T
-	if err := b.enter(ctx); err != nil {
-		return none, err
-	}
-	s, err := b.ready(ctx, sl)
+func (s *session) inspect(ctx context.Context, key string) (driver.KeyInfo, error) {
+	entries, err := s.readEntries(ctx, key)
 	if err != nil {
-		return none, err
+		return driver.KeyInfo{}, err
 	}
-	return detached(ctx, b, func() (T, error) { return f(s) })
+	return tickets.Describe(key, entries, s.b.describe), nil
 }
 
-// entry is a node with its stat.
-type entry struct {
-	contender
-	stat *zk.Stat
-}
-
-// entries returns the nodes of a key in order. Those that go meanwhile are left
-// out.
-func (b *Backend) entries(ctx context.Context, s *session, key string) ([]entry, error) {
-	snap, err := s.look(key, false)
+func (s *session) readEntries(ctx context.Context, key string) ([]entry, error) {
+	q, err := s.listQueue(ctx, key)
 	if err != nil {
 		return nil, err
 	}
-	return s.statAll(ctx, key, snap.list)
+	return s.statAll(ctx, key, q.nodes)
 }
 
-// statAll reads the stat of each node, and omits nodes that no longer exist.
-func (s *session) statAll(ctx context.Context, key string, list []contender) ([]entry, error) {
-	all := make([]entry, len(list))
-	err := inFlight(len(list), func(i int) error {
-		if err := alive(ctx); err != nil {
-			return err
-		}
-		stat, ok, err := s.stat(s.b.path(key, list[i].name))
-		if ok && err == nil {
-			all[i] = entry{list[i], stat}
-		}
-		return err
-	})
-	return slices.DeleteFunc(all, func(e entry) bool { return e.stat == nil }), err
-}
-
-func contenders(list []entry) []contender {
-	out := make([]contender, len(list))
-	for i, e := range list {
-		out[i] = e.contender
+func (b *Backend) describe(e entry) driver.HolderInfo {
+	info := driver.HolderInfo{Owner: e.owner, Token: e.stat.Czxid, Mode: e.Mode}
+	if c := b.clock.Load(); c != nil {
+		info.Held = max(0, c.leader.Sub(time.UnixMilli(e.stat.Ctime))+time.Since(c.local))
 	}
-	return out
+	return info
 }
 
-func (b *Backend) inspect(ctx context.Context, s *session, key string) (driver.KeyInfo, error) {
-	if err := alive(ctx); err != nil {
-		return driver.KeyInfo{}, err
-	}
-	info := driver.KeyInfo{Key: key}
-	list, err := b.entries(ctx, s, key)
-	if err != nil || len(list) == 0 {
-		return info, err
-	}
-	info.Limit = list[0].limit
-	n := holders(contenders(list))
-	for i := range list {
-		if i < n {
-			info.Holders = append(info.Holders, b.holder(&list[i]))
-		} else {
-			e := &list[i]
-			info.Waiters = append(info.Waiters, driver.WaiterInfo{Owner: e.owner, Mode: e.mode, Waiting: b.since(e.stat.Ctime)})
-		}
-	}
-	return info, nil
+// clockSample is one instant on the leader's clock and on ours.
+type clockSample struct{ leader, local time.Time }
+
+// observeClock records the timestamp of a write that has just been acknowledged.
+func (b *Backend) observeClock(stat *zk.Stat, sent time.Time) {
+	b.clock.Store(&clockSample{time.UnixMilli(stat.Mtime), sent.Add(time.Since(sent) / 2)})
 }
 
-func (b *Backend) holder(e *entry) driver.HolderInfo {
-	return driver.HolderInfo{Owner: e.owner, Token: e.stat.Czxid, Mode: e.mode, Held: b.since(e.stat.Ctime)}
-}
-
-// since is how long ago a time of the leader's clock was, or 0 if not known.
-func (b *Backend) since(ms int64) time.Duration {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.serverSeen.IsZero() {
-		return 0
-	}
-	return max(0, b.serverTime.Add(time.Since(b.serverSeen)).Sub(time.UnixMilli(ms)))
-}
-
-// clockKept is for how long a reading of the leader's clock is good.
-const clockKept = time.Minute
-
-// readClock reads the leader's clock, unless that was done a short time ago: by a
-// node of our session's own that is written to.
-func (b *Backend) readClock(s *session) {
-	b.mu.Lock()
-	known := !b.serverSeen.IsZero() && time.Since(b.serverSeen) < clockKept
-	path := fmt.Sprintf("%s/!clock-%016x", b.root, uint64(s.id))
-	b.mu.Unlock()
-	if known {
+// refreshClock writes to an ephemeral node if there is no recent clock sample.
+func (s *session) refreshClock() {
+	if c := s.b.clock.Load(); c != nil && time.Since(c.local) < maxClockAge {
 		return
 	}
-	began := time.Now()
-	stat, err := s.conn.Set(path, nil, -1)
-	if errors.Is(err, zk.ErrNoNode) {
-		if _, err = s.conn.Create(path, nil, zk.FlagEphemeral, b.opts.ACL); err == nil {
-			began = time.Now()
-			stat, err = s.conn.Set(path, nil, -1)
-		}
-	}
-	if err != nil {
+	path := fmt.Sprintf("%s/!clock-%016x", s.b.root, uint64(s.id))
+	if _, err := s.conn.Create(path, nil, zk.FlagEphemeral, s.b.opts.ACL); err != nil && !errors.Is(err, zk.ErrNodeExists) {
 		return
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.serverTime, b.serverSeen = time.UnixMilli(stat.Mtime), began.Add(time.Since(began)/2)
+	sent := time.Now()
+	if stat, err := s.conn.Set(path, nil, anyVersion); err == nil {
+		s.b.observeClock(stat, sent)
+	}
 }
 
-// List implements [driver.Inspector]. It reads the names of all keys at once.
+// List implements [driver.Inspector]. It reads the names of all keys, unless no
+// key has been added since the previous page.
 func (b *Backend) List(ctx context.Context, prefix, after string, limit int) ([]driver.KeyInfo, error) {
 	if limit <= 0 {
 		limit = defaultListLimit
 	}
-	return onSession(ctx, b, b.primary, func(s *session) ([]driver.KeyInfo, error) {
+	return onSession(ctx, b, nil, func(s *session) ([]driver.KeyInfo, error) {
 		if err := s.sync(); err != nil {
 			return nil, err
 		}
-		b.readClock(s)
-		names, _, err := s.conn.Children(b.root)
-		if errors.Is(err, zk.ErrNoNode) {
-			return nil, nil
-		}
+		s.refreshClock()
+		keys, err := s.sortedKeys()
 		if err != nil {
-			return nil, classify(err, b.root)
+			return nil, err
 		}
-		var keys []string
-		for _, name := range names {
-			if key, ok := unescape(name); ok && name == escape(key, true) && strings.HasPrefix(key, prefix) && key > after {
-				keys = append(keys, key)
-			}
-		}
-		slices.Sort(keys)
-		var list []driver.KeyInfo
-		for len(keys) > 0 && len(list) < limit {
-			infos := make([]driver.KeyInfo, min(len(keys), limit-len(list), listTogether))
-			err := inFlight(len(infos), func(i int) (err error) {
-				infos[i], err = b.inspect(ctx, s, keys[i])
-				return err
-			})
-			if err != nil {
-				return nil, err
-			}
-			for _, info := range infos {
-				if info.Limit != 0 {
-					list = append(list, info)
-				}
-			}
-			keys = keys[len(infos):]
-		}
-		return list, nil
+		first, _ := slices.BinarySearch(keys, max(prefix, after+"\x00"))
+		end, _ := slices.BinarySearch(keys[first:], prefix+"\xff") // UTF-8 never contains this byte
+		return s.inspectPage(ctx, keys[first:][:end], limit)
 	})
 }
 
-// ForceRelease implements [driver.Forcer].
-func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) ([]driver.HolderInfo, error) {
-	return onSession(ctx, b, b.primary, func(s *session) ([]driver.HolderInfo, error) {
-		if err := s.beat(); err != nil {
-			return nil, err
-		}
-		b.readClock(s)
-		list, err := b.entries(ctx, s, key)
+// inspectPage describes the first limit keys that have nodes.
+func (s *session) inspectPage(ctx context.Context, keys []string, limit int) (page []driver.KeyInfo, _ error) {
+	// Full chunks keep a small limit from skipping empty parents one at a time.
+	for chunk := range slices.Chunk(keys, max(limit, maxPipelined)) {
+		infos := make([]driver.KeyInfo, len(chunk))
+		err := pipeline(ctx, len(chunk), func(i int) (err error) {
+			infos[i], err = s.inspect(ctx, chunk[i])
+			return err
+		})
 		if err != nil {
 			return nil, err
 		}
-		var removed []driver.HolderInfo
-		for i := range list[:holders(contenders(list))] {
-			e := &list[i]
-			if token != 0 && e.stat.Czxid != token {
-				continue
-			}
-			if e.unknown {
-				return removed, unknownFormat(b.path(key, e.name))
-			}
-			if err := alive(ctx); err != nil {
-				return removed, err
-			}
-			switch err := b.remove(s, key, b.path(key, e.name), len(list) == 1); {
-			case err == nil:
-				removed = append(removed, b.holder(e))
-			case !errors.Is(err, zk.ErrNoNode):
-				return removed, classify(err, b.path(key, e.name))
-			}
+		page = append(page, slices.DeleteFunc(infos, func(info driver.KeyInfo) bool { return info.Limit == 0 })...)
+		if len(page) >= limit {
+			return page[:limit], nil
 		}
-		return removed, nil
-	})
+	}
+	s.keyIndex.Store(nil) // this is the last page
+	return page, nil
+}
+
+// keyIndex keeps the root's sorted keys between pages, because ZooKeeper can only
+// list all children at once.
+type keyIndex struct {
+	generation
+	keys []string
+}
+
+// sortedKeys returns all keys that have a parent, and possibly some that had one.
+func (s *session) sortedKeys() ([]string, error) {
+	if index := s.keyIndex.Load(); index != nil {
+		stat, err := s.stat(s.b.root)
+		if stat == nil {
+			return nil, err
+		}
+		// An index of mostly deleted keys costs more than it saves.
+		if index.matches(stat) && int(stat.NumChildren) > len(index.keys)/2 {
+			return index.keys, nil
+		}
+	}
+	names, stat, err := s.conn.Children(s.b.root)
+	if err != nil {
+		return nil, classify(ignoreNoNode(err), s.b.root)
+	}
+	var keys []string
+	for _, name := range names {
+		if key, ok := keyCodec.Unescape(name); ok {
+			keys = append(keys, key)
+		}
+	}
+	slices.Sort(keys)
+	s.keyIndex.Store(&keyIndex{generationOf(stat), keys})
+	return keys, nil
 }

@@ -2,7 +2,6 @@ package zklock
 
 import (
 	"crypto/tls"
-	"fmt"
 	"log/slog"
 	"net"
 	"slices"
@@ -12,8 +11,6 @@ import (
 	"unicode/utf8"
 
 	"github.com/go-zookeeper/zk"
-
-	"github.com/go-dlm/dlm/driver"
 )
 
 // Options configures a backend. Nil means the defaults, and so does the zero
@@ -80,7 +77,7 @@ func (o *Options) withDefaults() (Options, error) {
 		opts.SessionTimeout = defaultSessionTimeout
 	}
 	if opts.SessionTimeout < minSessionTimeout || opts.SessionTimeout > maxSessionTimeout {
-		return opts, invalidf("Options.SessionTimeout is %v, must be between %v and %v",
+		return opts, pkg.Invalidf("Options.SessionTimeout is %v, must be between %v and %v",
 			opts.SessionTimeout, minSessionTimeout, maxSessionTimeout)
 	}
 	if opts.Root == "" {
@@ -98,7 +95,7 @@ func (o *Options) withDefaults() (Options, error) {
 		}
 	}
 	if name, password, ok := strings.Cut(opts.Auth, ":"); opts.Auth != "" && (!ok || name == "" || password == "") {
-		return opts, invalidf("Options.Auth must be a name, a colon and a password")
+		return opts, pkg.Invalidf("Options.Auth must be a name, a colon and a password")
 	}
 	switch {
 	case len(opts.ACL) > 0:
@@ -111,14 +108,14 @@ func (o *Options) withDefaults() (Options, error) {
 	const needed = zk.PermRead | zk.PermWrite | zk.PermCreate | zk.PermDelete
 	for i, a := range opts.ACL {
 		if a.Scheme == "" || a.Perms == 0 || a.Perms&^zk.PermAll != 0 {
-			return opts, invalidf("Options.ACL[%d] is %+v, must have a scheme and permissions within zk.PermAll", i, a)
+			return opts, pkg.Invalidf("Options.ACL[%d] is %+v, must have a scheme and permissions within zk.PermAll", i, a)
 		}
 	}
 	if !slices.ContainsFunc(opts.ACL, func(a zk.ACL) bool { return a.Perms&needed == needed }) {
-		return opts, invalidf("Options.ACL gives nobody permission to read, write, create and delete")
+		return opts, pkg.Invalidf("Options.ACL gives nobody permission to read, write, create and delete")
 	}
-	if n := size([]any{&zk.CreateRequest{Acl: opts.ACL}}); n > maxACLBytes {
-		return opts, invalidf("Options.ACL has %d bytes, must have at most %d to fit in jute.maxbuffer", n, maxACLBytes)
+	if n := aclBytes(opts.ACL); n > maxACLBytes {
+		return opts, pkg.Invalidf("Options.ACL has %d bytes, must have at most %d to fit in jute.maxbuffer", n, maxACLBytes)
 	}
 	if opts.Dial == nil {
 		opts.Dial = net.DialTimeout
@@ -130,21 +127,21 @@ func (o *Options) withDefaults() (Options, error) {
 func checkPath(field, path string) error {
 	switch {
 	case len(path) > maxPathLen:
-		return invalidf("%s has %d bytes, must have at most %d", field, len(path), maxPathLen)
+		return pkg.Invalidf("%s has %d bytes, must have at most %d", field, len(path), maxPathLen)
 	case !strings.HasPrefix(path, "/") || len(path) < 2 || strings.HasSuffix(path, "/"):
-		return invalidf("%s is %q, must begin with a slash and not end with one", field, path)
+		return pkg.Invalidf("%s is %q, must begin with a slash and not end with one", field, path)
 	case !utf8.ValidString(path) || strings.ContainsFunc(path, func(r rune) bool {
 		return unicode.IsControl(r) || r >= 0xd800 && r <= 0xf8ff || r >= 0xfff0
 	}):
-		return invalidf("%s is %q, must be UTF-8 that ZooKeeper allows in paths", field, path)
+		return pkg.Invalidf("%s is %q, must be UTF-8 that ZooKeeper allows in paths", field, path)
 	}
 	for part := range strings.SplitSeq(path[1:], "/") {
 		if part == "" || part == "." || part == ".." {
-			return invalidf("%s is %q, must have no part that is empty, . or ..", field, path)
+			return pkg.Invalidf("%s is %q, must have no part that is empty, . or ..", field, path)
 		}
 	}
 	if path == "/zookeeper" || strings.HasPrefix(path, "/zookeeper/") {
-		return invalidf("%s is %q, which ZooKeeper reserves", field, path)
+		return pkg.Invalidf("%s is %q, which ZooKeeper reserves", field, path)
 	}
 	return nil
 }
@@ -152,7 +149,7 @@ func checkPath(field, path string) error {
 // checkServers returns the addresses with their ports.
 func checkServers(servers []string) ([]string, error) {
 	if len(servers) == 0 || len(servers) > maxServers {
-		return nil, invalidf("there are %d servers, must be between 1 and %d", len(servers), maxServers)
+		return nil, pkg.Invalidf("there are %d servers, must be between 1 and %d", len(servers), maxServers)
 	}
 	list := make([]string, len(servers))
 	for i, s := range servers {
@@ -160,17 +157,13 @@ func checkServers(servers []string) ([]string, error) {
 		if err != nil {
 			host, port = strings.Trim(s, "[]"), defaultPort
 			if strings.Contains(host, ":") && net.ParseIP(host) == nil {
-				return nil, invalidf("servers[%d] is %q, must be host:port", i, s)
+				return nil, pkg.Invalidf("servers[%d] is %q, must be host:port", i, s)
 			}
 		}
 		if host == "" || port == "" || strings.ContainsAny(host, "/, ") {
-			return nil, invalidf("servers[%d] is %q, must be host:port", i, s)
+			return nil, pkg.Invalidf("servers[%d] is %q, must be host:port", i, s)
 		}
 		list[i] = net.JoinHostPort(host, port)
 	}
 	return list, nil
-}
-
-func invalidf(format string, args ...any) error {
-	return fmt.Errorf("%w: zklock: "+format, append([]any{driver.ErrInvalid}, args...)...)
 }

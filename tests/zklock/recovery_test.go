@@ -100,3 +100,40 @@ func TestLateRequestAfterWithdrawal(t *testing.T) {
 	_, _ = first.Conn.Read(make([]byte, 1))
 	r.Granted(b, request("stalled", "b"))
 }
+
+// hookedConn calls a function before each request.
+type hookedConn struct {
+	net.Conn
+	beforeWrite func([]byte)
+}
+
+func (c hookedConn) Write(p []byte) (int, error) {
+	c.beforeWrite(p)
+	return c.Conn.Write(p)
+}
+
+// Between a reader's listing and its creation, the parent is replaced by one that
+// has the same version and a writer.
+func TestTryOnRecreatedParent(t *testing.T) {
+	r := onSharedServer(t)
+	other := r.openWith(zklock.Options{})
+	reader := driver.Request{Key: "k", Owner: "first", TTL: time.Minute, Limit: 1, Mode: driver.Shared}
+	lease := r.Granted(other, reader)
+	var creations atomic.Int32
+	b := r.openWith(zklock.Options{Dial: func(network, addr string, _ time.Duration) (net.Conn, error) {
+		conn, err := new(net.Dialer).DialContext(t.Context(), network, addr)
+		return hookedConn{conn, func(p []byte) {
+			// The first creation assumes a free key and fails.
+			if bytes.Contains(p, []byte("-late-")) && creations.Add(1) == 2 {
+				released := other.Release(r.Ctx(), lease)
+				if _, err := other.Acquire(r.Ctx(), request("k", "writer")); released != nil || err != nil {
+					t.Error(released, err)
+				}
+			}
+		}}, err
+	}})
+	reader.Owner = "late"
+	if held := r.Refused(b, reader); held.Holder != "writer" || len(r.children("k")) != 1 {
+		t.Errorf("%+v with nodes %q, want only the writer", held, r.children("k"))
+	}
+}

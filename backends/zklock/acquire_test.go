@@ -15,21 +15,23 @@ import (
 func TestNothingIsGrantedAfterTheSession(t *testing.T) {
 	t.Parallel()
 	b := unreached(t)
-	r := b.use(recordID{"k", "owner"})
-	if _, err := b.reserve(r); err != nil {
-		t.Fatal(err)
-	}
+	a := acquisition{b: b, req: driver.Request{Key: "k", Owner: "owner", TTL: time.Minute}}
+	n := parseName("x1-0000000000000000-owner-0000000000")
 	b.mu.Lock()
-	defer b.mu.Unlock()
-	s := b.primary.session
-	r.s, r.name, r.token = s, "x1-0000000000000000-owner-0000000000", 7
-	a := acquisition{b: b, s: s, r: r, req: driver.Request{Key: "k", Owner: "owner", TTL: time.Minute}}
-	if lease, err := a.granted(); err != nil || lease.Token != 7 {
+	a.s = b.sessions[0]
+	a.s.life = lifetime{timeout: time.Hour, dialed: time.Now()}
+	a.t = a.s.useTicket(ticketID{"k", "owner"}, 0)
+	a.t.setNode(n, 7)
+	b.mu.Unlock()
+	if lease, err := a.grant(); err != nil || lease.Token != 7 {
 		t.Errorf("%+v, %v; want a grant with token 7", lease, err)
 	}
-	b.expired(s)
-	if lease, err := a.granted(); !errors.Is(err, errGone) {
-		t.Errorf("%+v, %v; want that the node is gone", lease, err)
+	b.mu.Lock()
+	a.s.expire()
+	a.t.setNode(n, 7)
+	b.mu.Unlock()
+	if lease, err := a.grant(); !errors.Is(err, errChanged) {
+		t.Errorf("%+v, %v; want no grant", lease, err)
 	}
 }
 
@@ -38,24 +40,23 @@ func TestNothingIsGrantedAfterTheSession(t *testing.T) {
 func TestNodeThatWasMadeIsNoRefusal(t *testing.T) {
 	t.Parallel()
 	b := unreached(t)
-	r := b.use(recordID{"k", "owner"})
-	a := acquisition{b: b, s: b.primary.session, r: r}
+	a := acquisition{b: b, t: &ticket{s: &session{b: b}}}
 	held := &driver.HeldError{}
 	for _, c := range []struct {
 		name       string
 		made       bool
-		node       string
+		node       *node
 		err        error
 		wantUnsure bool
 	}{
-		{"not connected", true, "node", classify(zk.ErrNoServer, ""), true},
-		{"no right to look", true, "node", classify(zk.ErrNoAuth, "/dlm"), true},
-		{"withdrawn again", true, "", classify(zk.ErrNoServer, ""), false},
-		{"made by an earlier call", false, "node", classify(zk.ErrNoAuth, "/dlm"), false},
-		{"refused", true, "node", held, false},
-		{"granted", true, "node", nil, false},
+		{"not connected", true, &node{}, classify(zk.ErrNoServer, ""), true},
+		{"no right to look", true, &node{}, classify(zk.ErrNoAuth, "/dlm"), true},
+		{"withdrawn again", true, nil, classify(zk.ErrNoServer, ""), false},
+		{"made by an earlier call", false, &node{}, classify(zk.ErrNoAuth, "/dlm"), false},
+		{"refused", true, &node{}, held, false},
+		{"granted", true, &node{}, nil, false},
 	} {
-		a.made, r.s, r.name = c.made, a.s, c.node
+		a.created, a.t.node = c.made, c.node
 		got := a.outcome(c.err)
 		if c.wantUnsure {
 			if !errors.Is(got, errNoReply) || errors.Is(got, driver.ErrNotApplied) || errors.Is(got, driver.ErrInvalid) {

@@ -5,9 +5,10 @@ import (
 	"math"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/keycodec"
+	"github.com/go-dlm/dlm/internal/backend/tickets"
 )
 
 func TestEscape(t *testing.T) {
@@ -16,9 +17,9 @@ func TestEscape(t *testing.T) {
 		"a", "A", "a/b", "a%2Fb", "a%2fb", ".", "..", "a.", "...", "-", "a-b", "%", "%%", "\x00", "é", "世界", "\U0010ffff",
 		"\ufffd", " ", "zookeeper", "!clock", strings.Repeat("世", 170),
 	} {
-		for _, dashes := range []bool{true, false} {
-			name := escape(s, dashes)
-			if back, ok := unescape(name); !ok || back != s {
+		for dashes, codec := range map[bool]keycodec.Codec{true: keyCodec, false: ownerCodec} {
+			name := codec.Escape(s)
+			if back, ok := codec.Unescape(name); !ok || back != s {
 				t.Errorf("%q becomes %q and then %q, %v", s, name, back, ok)
 			}
 			if strings.ContainsAny(name, "/!") || name == "." || name == ".." || !dashes && strings.Contains(name, "-") {
@@ -30,36 +31,37 @@ func TestEscape(t *testing.T) {
 			seen[name] = s
 		}
 	}
-	for _, name := range []string{"", "%", "%4", "%zz", "a/b", "%61", "%2f", "!clock-00"} {
-		if s, ok := unescape(name); ok {
+	for _, name := range []string{"%", "%4", "%zz", "a/b", "%61", "%2f", "!clock-00"} {
+		if s, ok := keyCodec.Unescape(name); ok {
 			t.Errorf("%q is taken for %q", name, s)
 		}
 	}
 }
 
 func TestNodeNames(t *testing.T) {
+	shared := tickets.Kind{Mode: driver.Shared, Limit: 1}
 	for _, owner := range []string{"a", "a-b", "-", "host:1/XYZ", "世", "."} {
 		for _, seq := range []int32{0, 17, -5, math.MaxInt32, math.MinInt32} {
-			name := namePrefix(driver.Shared, 1, -5, owner) + fmt.Sprintf("%010d", seq)
-			c, ok := parseName(name)
-			if want := (contender{name: name, mode: driver.Shared, limit: 1, session: -5, owner: owner, seq: seq}); !ok || c != want {
-				t.Errorf("%q is read as %+v, %v", name, c, ok)
+			name := namePrefix(shared, -5, owner) + fmt.Sprintf("%010d", seq)
+			c := parseName(name)
+			if want := (node{name: name, Kind: shared, session: -5, owner: owner, seq: seq}); *c != want {
+				t.Errorf("%q is read as %+v", name, c)
 			}
 		}
 	}
-	good := namePrefix(driver.Exclusive, 3, 1, "a")
+	good := namePrefix(tickets.Kind{Limit: 3}, 1, "a")
 	for _, name := range []string{
 		"", "x", good, good + "1", good + "00000000001", "y" + good[1:] + "0000000001", "x0" + good[2:] + "0000000001",
 		"lock-0000000001", "x1-nonsense-0000000001", strings.Replace(good, "-a-", "--", 1) + "0000000001", good + "0000000001-0",
 	} {
-		if c, ok := parseName(name); ok {
+		if c := parseName(name); !c.unknown {
 			t.Errorf("%q is taken for %+v", name, c)
 		}
 	}
 }
 
 // row makes nodes of kinds, such as "x1 s1".
-func row(kinds string, first int32) []contender {
+func row(kinds string, first int32) []*node {
 	var names []string
 	seq := first
 	for i, kind := range strings.Fields(kinds) {
@@ -91,7 +93,12 @@ func TestHoldersAndAhead(t *testing.T) {
 	} {
 		for _, first := range []int32{0, math.MaxInt32 - 5} {
 			list := row(c.kinds, first)
-			n := holders(list)
+			n := tickets.Holders(list)
+			for i, node := range list {
+				if got := (queue{nodes: list}).holds(node); got != (i < n) {
+					t.Errorf("%s: node %d holds = %v with %d holders", c.kinds, i, got, n)
+				}
+			}
 			if n != c.holders {
 				t.Errorf("%s: %d holders, want %d", c.kinds, n, c.holders)
 			}
@@ -99,7 +106,7 @@ func TestHoldersAndAhead(t *testing.T) {
 				continue
 			}
 			var owners []string
-			for _, a := range ahead(list, len(list)-1) {
+			for _, a := range blockers(list[:len(list)-1], list[len(list)-1].Kind) {
 				owners = append(owners, a.owner)
 			}
 			if got := strings.Join(owners, " "); got != c.ahead {
@@ -109,45 +116,16 @@ func TestHoldersAndAhead(t *testing.T) {
 	}
 }
 
-func TestLeft(t *testing.T) {
-	const timeout = 20 * time.Second
-	now := time.Now()
-	at := func(seconds float64) time.Time { return now.Add(time.Duration(seconds * float64(time.Second))) }
-	for _, c := range []struct {
-		name    string
-		base    float64
-		stalled float64
-		proofs  []float64
-		want    time.Duration
-	}{
-		{"just connected", 0, -100, nil, timeout},
-		{"connected long ago", -30, -100, nil, -10 * time.Second},
-		{"a first write: the ping before it counts", -300, -200, []float64{0}, timeout - timeout/4 - timeout/3},
-		{"the process was stopped: not even that", -300, -1, []float64{0}, -280 * time.Second},
-		{"an older write counts", -300, -1, []float64{-6, 0}, timeout - 6*time.Second},
-		{"one that is too new does not", -300, -200, []float64{-4, 0}, timeout - timeout/4 - timeout/3},
-		{"a new connection counts for more", -2, -100, []float64{-6, 0}, timeout - 2*time.Second},
-	} {
-		s := &session{b: &Backend{stalled: at(c.stalled)}, timeout: timeout, base: at(c.base)}
-		for _, p := range c.proofs {
-			s.b.proven(s, at(p))
-		}
-		if got := s.left(now); (got - c.want).Abs() > time.Millisecond {
-			t.Errorf("%s: %v left, want %v", c.name, got, c.want)
-		}
-	}
-}
-
 // FuzzParseName checks that what is read as a node's name is written the same.
 func FuzzParseName(f *testing.F) {
 	f.Add("x1-0000000000000001-a-0000000001")
 	f.Add("s1-ffffffffffffffff-a%2Db--2147483648")
 	f.Fuzz(func(t *testing.T, name string) {
-		c, ok := parseName(name)
-		if !ok {
+		c := parseName(name)
+		if c.unknown {
 			return
 		}
-		if c.owner == "" || c.limit < 1 {
+		if c.owner == "" || c.Limit < 1 {
 			t.Errorf("%q is read as %+v", name, c)
 		}
 	})

@@ -13,26 +13,32 @@ import (
 func TestFullBackendRefusesLocks(t *testing.T) {
 	t.Parallel()
 	b := unreached(t)
-	key := strings.Repeat("k", 4096-len(b.root+"/0000")-nodeOverhead)
-	records := make([]*record, maxSessions*maxSessionBytes/4096)
-	for i := range records {
-		records[i] = b.use(recordID{key, fmt.Sprintf("%04d", i)})
-		if _, err := b.reserve(records[i]); err != nil {
-			t.Fatalf("record %d: %v", i, err)
+	const size = 4096
+	all := make([]*ticket, maxSessions*maxSessionBytes/size)
+	b.mu.Lock()
+	for i := range all {
+		id := ticketID{"k", fmt.Sprint(i)}
+		s, err := b.sessionFor(id, size)
+		if err != nil {
+			b.mu.Unlock()
+			t.Fatalf("ticket %d: %v", i, err)
 		}
+		all[i] = s.useTicket(id, size)
 	}
+	b.mu.Unlock()
 	_, err := b.Acquire(t.Context(), driver.Request{Key: "k", Owner: "o", Limit: 1})
 	if e, ok := errors.AsType[*ServerError](err); !ok || e.Problem != ProblemCapacity || !errors.Is(err, driver.ErrInvalid) {
 		t.Errorf("Acquire = %v, want ProblemCapacity", err)
 	}
-	for _, r := range records[:len(records)-1] {
-		b.leave(r)
-	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.removeIdleSlots(time.Now().Add(2 * slotIdleTimeout))
-	if len(b.slots) != 2 || b.primary.bytes != 0 {
-		t.Errorf("%d slots, %d bytes in the primary; want the empty primary and the slot still in use", len(b.slots), b.primary.bytes)
+	for _, unused := range all[:len(all)-1] {
+		unused.inCall = false
+		unused.dropIfUnused()
+	}
+	b.closeIdleSessions(time.Now().Add(2 * sessionIdleTimeout))
+	if len(b.sessions) != 2 || b.sessions[0].bytes != 0 {
+		t.Errorf("%d sessions, %d bytes in the first; want the empty first session and the one in use", len(b.sessions), b.sessions[0].bytes)
 	}
 }
 

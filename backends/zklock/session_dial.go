@@ -1,0 +1,166 @@
+package zklock
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net"
+	"time"
+
+	"github.com/go-zookeeper/zk"
+
+	"github.com/go-dlm/dlm/internal/backend/task"
+)
+
+const (
+	minRedialPause = 20 * time.Millisecond
+	maxRedialPause = 500 * time.Millisecond
+	// headerLen covers the handshake response's length, protocol version, timeout and session ID.
+	headerLen       = 4 + 4 + 4 + 8
+	maxHandshakeLen = 1 << 10
+)
+
+type discardLogger struct{}
+
+func (discardLogger) Printf(string, ...any) {}
+
+// roundRobin is a [zk.HostProvider] that leaves name resolution to each dial.
+// Only the client's goroutine uses it.
+type roundRobin struct {
+	s       *session
+	servers []string
+	next    int
+}
+
+func (r *roundRobin) Init(servers []string) error {
+	r.servers = servers
+	return nil
+}
+
+func (r *roundRobin) Len() int   { return len(r.servers) }
+func (r *roundRobin) Connected() {}
+
+// Next sets retryStart only for an ended session. It makes the client sleep for a
+// second, but is also the only point at which it notices that it was closed.
+func (r *roundRobin) Next() (server string, retryStart bool) {
+	r.next = (r.next + 1) % len(r.servers)
+	return r.servers[r.next], r.s.ended()
+}
+
+// redialPause counts an attempt, and backs off once every server has failed.
+func (s *session) redialPause() time.Duration {
+	s.b.mu.Lock()
+	defer s.b.mu.Unlock()
+	rounds := s.dialFailures / len(s.b.servers)
+	s.dialFailures++
+	if rounds == 0 {
+		return 0
+	}
+	return min(minRedialPause<<min(rounds, 10), maxRedialPause)
+}
+
+// dial is the client's [zk.Dialer].
+func (s *session) dial(network, addr string, timeout time.Duration) (net.Conn, error) {
+	if err := task.Sleep(s.ctx, s.redialPause()); err != nil {
+		return nil, err
+	}
+	// A hung server must leave enough of the session to try another.
+	limit := min(max(s.b.opts.SessionTimeout/10, 250*time.Millisecond), 5*time.Second)
+	start := time.Now()
+	conn, err := s.b.connect(network, addr, min(timeout, limit))
+	if err != nil {
+		return nil, s.dialFailed(fmt.Errorf("%s: %w", addr, err))
+	}
+	s.b.mu.Lock()
+	defer s.b.mu.Unlock()
+	if s.ended() {
+		return nil, errors.Join(zk.ErrClosing, conn.Close())
+	}
+	s.socket = &socket{Conn: conn, s: s, dialed: start, handshakeDeadline: start.Add(2 * limit)}
+	return s.socket, nil
+}
+
+func (s *session) dialFailed(err error) error {
+	s.b.mu.Lock()
+	defer s.b.mu.Unlock()
+	s.dialErr = err
+	return err
+}
+
+func (b *Backend) connect(network, addr string, timeout time.Duration) (net.Conn, error) {
+	opts := &b.opts
+	c, err := opts.Dial(network, addr, timeout)
+	if err != nil || opts.TLS == nil {
+		return c, err
+	}
+	cfg := opts.TLS.Clone()
+	if cfg.ServerName == "" {
+		if host, _, err := net.SplitHostPort(addr); err == nil {
+			cfg.ServerName = host
+		}
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	t := tls.Client(c, cfg)
+	if err := t.HandshakeContext(ctx); err != nil {
+		_ = c.Close()
+		return nil, err
+	}
+	return t, nil
+}
+
+// socket is a connection that inspects the handshake response. The client hides
+// the negotiated timeout, and would wait for that response for several timeouts.
+type socket struct {
+	net.Conn
+	s                 *session
+	dialed            time.Time
+	handshakeDeadline time.Time
+	header            []byte // the first headerLen bytes received
+}
+
+func (c *socket) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if len(c.header) == headerLen {
+		return n, err
+	}
+	c.header = append(c.header, p[:min(n, headerLen-len(c.header))]...)
+	if !plausibleHeader(c.header) {
+		return 0, c.s.dialFailed(&ServerError{Problem: ProblemNotZooKeeper, Detail: c.RemoteAddr().String()})
+	}
+	if err != nil {
+		err = c.s.dialFailed(fmt.Errorf("%s did not accept the session (check quorum, maxClientCnxns and TLS): %w", c.RemoteAddr(), err))
+	}
+	return n, err
+}
+
+// plausibleHeader checks a partial header. The client would allocate any length.
+func plausibleHeader(header []byte) bool {
+	if len(header) < 4 {
+		return true
+	}
+	size := binary.BigEndian.Uint32(header)
+	return size >= headerLen-4 && size <= maxHandshakeLen && (len(header) < 8 || binary.BigEndian.Uint32(header[4:]) == 0)
+}
+
+func (c *socket) sessionID() int64 { return int64(binary.BigEndian.Uint64(c.header[12:])) }
+
+func (c *socket) sessionTimeout() time.Duration {
+	return time.Duration(int32(binary.BigEndian.Uint32(c.header[8:]))) * time.Millisecond
+}
+
+func (c *socket) SetReadDeadline(t time.Time) error {
+	if len(c.header) < headerLen {
+		t = c.handshakeDeadline
+	}
+	return c.Conn.SetReadDeadline(t)
+}
+
+// disconnect closes the connection, which may be nil.
+func (c *socket) disconnect() {
+	if c != nil {
+		_ = c.Close()
+	}
+}
