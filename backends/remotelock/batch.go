@@ -3,7 +3,6 @@ package remotelock
 import (
 	"cmp"
 	"context"
-	"errors"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -20,8 +19,6 @@ const (
 	maxBatchesInFlight = 2
 )
 
-var errMalformed = errors.New("remotelock: the response does not match the request")
-
 // call is one or more steps that travel in the same request.
 type call struct {
 	steps  []*dlmv1.Step
@@ -31,6 +28,21 @@ type call struct {
 	done    chan struct{}
 	results []*dlmv1.StepResult
 	err     error
+}
+
+// step runs one step. It repeats only an attempt that had no effect: after any
+// other, the manager must know that the outcome is unknown.
+func (b *Backend) step(ctx context.Context, step *dlmv1.Step, owners ...string) ([]driver.Lease, error) {
+	for retry := true; ; retry = false {
+		results, err := b.submit(ctx, []*dlmv1.Step{step}, owners)
+		if err != nil {
+			return nil, err
+		}
+		err = apiconv.DecodeError(results[0].Error)
+		if !retry || !nodeFailed(err) || apiconv.InDoubt(err) {
+			return apiconv.Map(results[0].Leases, apiconv.DecodeLease), err
+		}
+	}
 }
 
 // submit sends steps and waits for their results. A request that was sent
@@ -69,7 +81,7 @@ func (b *Backend) dispatch(c *call) bool {
 			return err == nil
 		}
 	}
-	return b.nodes.spawn(func() {
+	return b.nodes.tasks.Go(func() {
 		defer end()
 		b.send([]*call{c})
 	})
@@ -77,7 +89,7 @@ func (b *Backend) dispatch(c *call) bool {
 
 // send makes one request of the calls whose callers still wait.
 func (b *Backend) send(calls []*call) {
-	n, err := b.nodes.get(b.nodes.open)
+	n, err := b.nodes.get(b.nodes.tasks.Context())
 	defer func() { b.finish(calls, err) }()
 	var sent []*call
 	var steps []*dlmv1.Step
@@ -102,7 +114,7 @@ func (b *Backend) send(calls []*call) {
 func (b *Backend) nodeTimeout() time.Duration { return b.nodes.opts.Timeout / 4 * 3 }
 
 func (b *Backend) roundTrip(n *node, steps []*dlmv1.Step) ([]*dlmv1.StepResult, error) {
-	ctx, cancel := context.WithTimeout(b.nodes.open, b.nodes.opts.Timeout)
+	ctx, cancel := context.WithTimeout(b.nodes.tasks.Context(), b.nodes.opts.Timeout)
 	defer cancel()
 	res, err := n.steps.Batch(ctx, &dlmv1.BatchRequest{
 		Steps: steps, Deadline: n.after(b.nodeTimeout()), LivenessWindow: durationpb.New(b.props.LivenessWindow),
@@ -113,7 +125,7 @@ func (b *Backend) roundTrip(n *node, steps []*dlmv1.Step) ([]*dlmv1.StepResult, 
 		err = b.nodes.pinCluster(res.ClusterId)
 	}
 	if err != nil {
-		return nil, b.rpcError(b.nodes.open, n, err)
+		return nil, b.rpcError(b.nodes.tasks.Context(), n, err)
 	}
 	n.observe(res.Now)
 	for _, result := range res.Results {
@@ -135,20 +147,4 @@ func (b *Backend) finish(calls []*call, err error) {
 		c.err = err
 		close(c.done)
 	}
-}
-
-// awaitAcquisitions keeps a release from overtaking an abandoned acquisition,
-// which would then take the key for nobody.
-func (b *Backend) awaitAcquisitions(ctx context.Context, owner string) error {
-	b.mu.Lock()
-	calls := slices.Clone(b.acquiring[owner])
-	b.mu.Unlock()
-	for _, c := range calls {
-		select {
-		case <-c.done:
-		case <-ctx.Done():
-			return apiconv.NotApplied(ctx.Err())
-		}
-	}
-	return nil
 }

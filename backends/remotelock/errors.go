@@ -10,12 +10,23 @@ import (
 	"github.com/go-dlm/dlm/internal/apiconv"
 )
 
+// Refusals by the daemon. All match [driver.ErrNotApplied]. A manager retries
+// ErrRateLimited; the others also match [driver.ErrInvalid] and fail at once.
+var (
+	ErrUnauthenticated  = apiconv.ErrUnauthenticated
+	ErrPermissionDenied = apiconv.ErrPermissionDenied
+	ErrRateLimited      = apiconv.ErrRateLimited
+	ErrQuotaExceeded    = apiconv.ErrQuotaExceeded
+)
+
+var errMalformed = errors.New("remotelock: the response does not match the request")
+
 // rpcError converts the error of an RPC, and retires the node if it is at fault.
 func (b *Backend) rpcError(ctx context.Context, n *node, err error) error {
 	if err == nil {
 		return nil
 	}
-	if b.nodes.open.Err() != nil {
+	if b.nodes.tasks.Stopped() {
 		return driver.ErrClosed
 	}
 	if err := contextError(ctx); err != nil {

@@ -3,7 +3,6 @@ package remotelock
 import (
 	"cmp"
 	"context"
-	"slices"
 
 	"github.com/go-dlm/dlm"
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
@@ -55,17 +54,4 @@ func (b *Backend) List(ctx context.Context, prefix, after string, limit int) ([]
 		}
 		after = res.NextAfter
 	}
-}
-
-// ForceRelease implements [driver.Forcer]. It is never repeated, as a second
-// attempt could remove the next holder.
-func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) ([]driver.HolderInfo, error) {
-	n, err := b.nodes.get(ctx)
-	if err := cmp.Or(err, apiconv.CheckNames(key, "")); err != nil {
-		return nil, err
-	}
-	req := &dlmv1.ForceReleaseRequest{Key: key, Token: token, Deadline: n.after(b.nodeTimeout())}
-	res, err := n.locks.ForceRelease(ctx, req)
-	removed := slices.Concat(res.GetRemoved(), apiconv.Detail(err).GetRemoved())
-	return apiconv.Map(removed, apiconv.DecodeHolder), b.rpcError(ctx, n, err)
 }

@@ -1,25 +1,11 @@
-// Package remotelock is the client of the dlm daemon (`dlm serve`).
-//
-// A backend uses one HTTP/2 connection and batches concurrent calls on it. It
-// prefers the Raft leader, and moves to another node when its node dies, stops
-// responding or cannot reach the store. Locks and queue positions survive the move.
-//
-// The guarantees and tokens are those of the daemon's store. A lock belongs to the
-// authenticated client: any process with its credentials can extend or release it.
-//
-// Importing the package registers dlm:// and dlms:// with package dlmurl.
 package remotelock
 
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"errors"
-	"net"
 	"slices"
-	"strings"
 	"sync"
-	"time"
 
 	"connectrpc.com/connect"
 
@@ -29,49 +15,6 @@ import (
 	"github.com/go-dlm/dlm/driver/flow"
 	"github.com/go-dlm/dlm/internal/apiconv"
 )
-
-// Refusals by the daemon. All match [driver.ErrNotApplied]. A manager retries
-// ErrRateLimited; the others also match [driver.ErrInvalid] and fail at once.
-var (
-	ErrUnauthenticated  = apiconv.ErrUnauthenticated
-	ErrPermissionDenied = apiconv.ErrPermissionDenied
-	ErrRateLimited      = apiconv.ErrRateLimited
-	ErrQuotaExceeded    = apiconv.ErrQuotaExceeded
-)
-
-const (
-	defaultTimeout = 2 * time.Second
-	minTimeout     = 100 * time.Millisecond
-	maxTimeout     = time.Minute
-)
-
-// Options configures a backend. Nil means the defaults.
-type Options struct {
-	// Token is the bearer token. Without TLS it is sent in clear text.
-	Token string
-	// TLS enables TLS. Set its Certificates for mutual TLS.
-	TLS *tls.Config
-	// Timeout is how long a node may take to respond before the backend leaves
-	// it. Keep it below a third of the shortest TTL. From 100ms to 1m. Defaults to 2s.
-	Timeout time.Duration
-	// Resolver looks up the endpoints. Defaults to [net.DefaultResolver].
-	Resolver *net.Resolver
-	// Dial connects to a resolved address. Defaults to [net.Dialer.DialContext].
-	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
-}
-
-func (o *Options) withDefaults() (Options, error) {
-	out := *cmp.Or(o, &Options{})
-	out.Timeout = cmp.Or(out.Timeout, defaultTimeout)
-	out.Resolver = cmp.Or(out.Resolver, net.DefaultResolver)
-	if out.Timeout < minTimeout || out.Timeout > maxTimeout {
-		return out, apiconv.Invalidf("Options.Timeout is %v, must be between %v and %v", out.Timeout, minTimeout, maxTimeout)
-	}
-	if strings.ContainsFunc(out.Token, func(r rune) bool { return r <= ' ' || r > '~' }) {
-		return out, apiconv.Invalidf("the token must be printable ASCII without spaces")
-	}
-	return out, nil
-}
 
 // Backend is a client of one cluster. It is safe for concurrent use.
 type Backend struct {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/apiconv"
+	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
 // selectionGrace is how long other nodes may take once one has responded.
@@ -23,9 +24,7 @@ const redialPause = 100 * time.Millisecond
 type selector struct {
 	endpoints []string
 	opts      Options
-	open      context.Context
-	cancel    context.CancelFunc
-	tasks     sync.WaitGroup
+	tasks     *task.Group
 
 	mu        sync.Mutex
 	node      *node
@@ -41,25 +40,12 @@ type selection struct {
 }
 
 func newSelector(endpoints []string, opts Options) *selector {
-	s := &selector{endpoints: endpoints, opts: opts}
-	s.open, s.cancel = context.WithCancel(context.Background())
-	return s
-}
-
-// spawn runs f in a goroutine, unless the selector is closed.
-func (s *selector) spawn(f func()) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.open.Err() != nil {
-		return false
-	}
-	s.tasks.Go(f)
-	return true
+	return &selector{endpoints: endpoints, opts: opts, tasks: task.NewGroup()}
 }
 
 func (s *selector) close() {
-	s.mu.Lock()
-	s.cancel()
+	s.mu.Lock() // a selection that get has decided on must start
+	s.tasks.Stop()
 	s.mu.Unlock()
 	s.tasks.Wait()
 }
@@ -67,7 +53,7 @@ func (s *selector) close() {
 // check returns the error for a call that must not start.
 func (s *selector) check(ctx context.Context) error {
 	switch {
-	case s.open.Err() != nil:
+	case s.tasks.Stopped():
 		return driver.ErrClosed
 	case ctx.Err() != nil:
 		return apiconv.NotApplied(ctx.Err())
@@ -105,10 +91,8 @@ func (s *selector) await(ctx context.Context) (*node, error) {
 		if !errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, driver.ErrInvalid) || time.Since(start) >= s.opts.Timeout {
 			return n, err
 		}
-		select {
-		case <-ctx.Done():
+		if task.Sleep(ctx, redialPause) != nil {
 			return nil, errors.Join(err, ctx.Err())
-		case <-time.After(redialPause):
 		}
 	}
 }
@@ -120,7 +104,7 @@ func (s *selector) replace(previous *node) {
 		avoid = previous.addr
 		previous.retire()
 	}
-	probes := s.probeAll(s.open, selectionGrace)
+	probes := s.probeAll(s.tasks.Context(), selectionGrace)
 	n, err := choose(apiconv.Map(probes, s.rejectForeign), avoid)
 	closeExcept(probes, n)
 
@@ -129,8 +113,10 @@ func (s *selector) replace(previous *node) {
 	if err == nil {
 		s.clusterID = cmp.Or(s.clusterID, n.info.ClusterId)
 		s.node, n.since = n, time.Now()
-		n.current, n.retire = context.WithCancel(s.open)
-		s.tasks.Go(func() { s.closeWhenRetired(n) })
+		n.current, n.retire = context.WithCancel(s.tasks.Context())
+		if !s.tasks.Go(func() { s.closeWhenRetired(n) }) {
+			n.conn.Close()
+		}
 	}
 	s.selecting.node, s.selecting.err = n, err
 	close(s.selecting.done)
@@ -163,113 +149,6 @@ func (s *selector) pinCluster(id string) error {
 // closeWhenRetired lets the calls in progress finish first.
 func (s *selector) closeWhenRetired(n *node) {
 	<-n.current.Done()
-	select {
-	case <-s.open.Done():
-	case <-time.After(s.opts.Timeout):
-	}
+	_ = task.Sleep(s.tasks.Context(), s.opts.Timeout)
 	n.conn.Close()
-}
-
-// probe is the result of connecting to one address.
-type probe struct {
-	addr string
-	node *node
-	err  error
-}
-
-// probeAll connects to all addresses, and returns the results in order of
-// arrival. It waits at most grace after the first success.
-func (s *selector) probeAll(ctx context.Context, grace time.Duration) []probe {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	results := make(chan probe)
-	var running sync.WaitGroup
-	for _, endpoint := range s.endpoints {
-		running.Go(func() { s.probeEndpoint(ctx, endpoint, results) })
-	}
-	go func() {
-		running.Wait()
-		close(results)
-	}()
-	var probes []probe
-	for p := range results {
-		if probes = append(probes, p); p.err == nil {
-			time.AfterFunc(grace, cancel)
-		}
-	}
-	return probes
-}
-
-func (s *selector) probeEndpoint(ctx context.Context, endpoint string, results chan<- probe) {
-	// DNS has its own timeouts, and needs more than ours to try a second server.
-	targets, err := resolve(ctx, s.opts.Resolver, endpoint)
-	if err != nil || len(targets) == 0 {
-		results <- probe{addr: endpoint, err: &driver.UnreachableError{Err: cmp.Or(err, errors.New("no DNS records"))}}
-	}
-	ctx, cancel := context.WithTimeout(ctx, s.opts.Timeout)
-	defer cancel()
-	var running sync.WaitGroup
-	for _, t := range targets {
-		running.Go(func() {
-			n, err := dial(ctx, t, &s.opts)
-			results <- probe{t.addr, n, err}
-		})
-	}
-	running.Wait()
-}
-
-func closeExcept(probes []probe, keep *node) {
-	for _, p := range probes {
-		if p.node != nil && p.node != keep {
-			p.node.conn.Close()
-		}
-	}
-}
-
-// choose returns the fastest node of the highest rank.
-func choose(probes []probe, avoid string) (*node, error) {
-	if err := checkOneCluster(probes); err != nil {
-		return nil, err
-	}
-	var best *node
-	var errs []error
-	for _, p := range probes {
-		if p.err != nil {
-			errs = append(errs, fmt.Errorf("%s: %w", p.addr, p.err))
-		} else if best == nil || rank(p.node, avoid) > rank(best, avoid) {
-			best = p.node
-		}
-	}
-	if best == nil {
-		return nil, apiconv.NotApplied(errors.Join(errs...))
-	}
-	return best, nil
-}
-
-func rank(n *node, avoid string) int {
-	switch failed := n.addr == avoid; {
-	case !n.info.Available && failed:
-		return 0
-	case !n.info.Available:
-		return 1
-	case failed:
-		return 2
-	case !n.info.Leader:
-		return 3
-	}
-	return 4
-}
-
-// checkOneCluster refuses endpoints that would each grant the same key.
-func checkOneCluster(probes []probe) error {
-	var first *node
-	for _, p := range probes {
-		if p.node == nil || p.node.info.ClusterId == "" {
-			continue
-		}
-		if first = cmp.Or(first, p.node); first.info.ClusterId != p.node.info.ClusterId {
-			return apiconv.Refusef(driver.ErrInvalid, "%s and %s belong to different clusters", first.addr, p.addr)
-		}
-	}
-	return nil
 }

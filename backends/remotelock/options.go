@@ -1,0 +1,46 @@
+package remotelock
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"net"
+	"strings"
+	"time"
+
+	"github.com/go-dlm/dlm/internal/apiconv"
+)
+
+const (
+	defaultTimeout = 2 * time.Second
+	minTimeout     = 100 * time.Millisecond
+	maxTimeout     = time.Minute
+)
+
+// Options configures a backend. Nil means the defaults.
+type Options struct {
+	// Token is the bearer token. Without TLS it is sent in clear text.
+	Token string
+	// TLS enables TLS. Set its Certificates for mutual TLS.
+	TLS *tls.Config
+	// Timeout is how long a node may take to respond before the backend leaves
+	// it. Keep it below a third of the shortest TTL. From 100ms to 1m. Defaults to 2s.
+	Timeout time.Duration
+	// Resolver looks up the endpoints. Defaults to [net.DefaultResolver].
+	Resolver *net.Resolver
+	// Dial connects to a resolved address. Defaults to [net.Dialer.DialContext].
+	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
+}
+
+func (o *Options) withDefaults() (Options, error) {
+	out := *cmp.Or(o, &Options{})
+	out.Timeout = cmp.Or(out.Timeout, defaultTimeout)
+	out.Resolver = cmp.Or(out.Resolver, net.DefaultResolver)
+	if out.Timeout < minTimeout || out.Timeout > maxTimeout {
+		return out, apiconv.Invalidf("Options.Timeout is %v, must be between %v and %v", out.Timeout, minTimeout, maxTimeout)
+	}
+	if strings.ContainsFunc(out.Token, func(r rune) bool { return r <= ' ' || r > '~' }) {
+		return out, apiconv.Invalidf("the token must be printable ASCII without spaces")
+	}
+	return out, nil
+}
