@@ -16,6 +16,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/go-dlm/dlm/backends/redislock"
+	"github.com/go-dlm/dlm/backends/redislock/internal/server"
 	"github.com/go-dlm/dlm/driver"
 )
 
@@ -112,7 +113,7 @@ func TestClassifyReply(t *testing.T) {
 // checkClass compares what an error is classified as.
 func checkClass(t *testing.T, err, sentinel error, problem redislock.Problem) {
 	t.Helper()
-	got := redislock.Classify(err)
+	got := server.Classify(err)
 	for _, s := range []error{driver.ErrNotApplied, driver.ErrInvalid, driver.ErrClosed, driver.ErrLost, driver.ErrHeld} {
 		if errors.Is(got, s) != errors.Is(sentinel, s) {
 			t.Errorf("%v\nis classified as %v\nwant a match of %v only", err, got, sentinel)

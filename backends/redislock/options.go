@@ -1,12 +1,13 @@
 package redislock
 
 import (
-	"fmt"
+	"cmp"
 	"strings"
 	"time"
 	"unicode/utf8"
 
-	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/backends/redislock/internal/server"
 )
 
 // Options configures a backend. Nil means the defaults, and so does the zero
@@ -51,14 +52,12 @@ func (o *Options) withDefaults() (Options, error) {
 	if o != nil {
 		opts = *o
 	}
-	if opts.Prefix == "" {
-		opts.Prefix = defaultPrefix
-	}
+	opts.Prefix = cmp.Or(opts.Prefix, defaultPrefix)
 	if err := checkPrefix("Options", opts.Prefix); err != nil {
 		return opts, err
 	}
 	if opts.Replicas < 0 || opts.Replicas > maxReplicas {
-		return opts, invalidf("Options.Replicas is %d, must be between 0 and %d", opts.Replicas, maxReplicas)
+		return opts, server.Package.Invalidf("Options.Replicas is %d, must be between 0 and %d", opts.Replicas, maxReplicas)
 	}
 	return opts, checkDurations("Options",
 		durationField{"LivenessWindow", &opts.LivenessWindow, defaultLivenessWindow, 100 * time.Millisecond, time.Hour},
@@ -83,7 +82,7 @@ func checkDurations(options string, fields ...durationField) error {
 			*f.value = f.preset
 		}
 		if *f.value < f.least || *f.value > f.great {
-			return invalidf("%s.%s is %v, must be between %v and %v", options, f.name, *f.value, f.least, f.great)
+			return server.Package.Invalidf("%s.%s is %v, must be between %v and %v", options, f.name, *f.value, f.least, f.great)
 		}
 	}
 	return nil
@@ -92,13 +91,58 @@ func checkDurations(options string, fields ...durationField) error {
 func checkPrefix(options, prefix string) error {
 	switch {
 	case len(prefix) > maxPrefixLen:
-		return invalidf("%s.Prefix has %d bytes, must have at most %d", options, len(prefix), maxPrefixLen)
+		return server.Package.Invalidf("%s.Prefix has %d bytes, must have at most %d", options, len(prefix), maxPrefixLen)
 	case !utf8.ValidString(prefix) || strings.ContainsAny(prefix, "{}"):
-		return invalidf("%s.Prefix is %q, must be UTF-8 without braces", options, prefix)
+		return server.Package.Invalidf("%s.Prefix is %q, must be UTF-8 without braces", options, prefix)
 	}
 	return nil
 }
 
-func invalidf(format string, args ...any) error {
-	return fmt.Errorf("%w: redislock: "+format, append([]any{driver.ErrInvalid}, args...)...)
+// QuorumOptions configures a quorum. Nil means the defaults, and so does the
+// zero value of each field.
+type QuorumOptions struct {
+	// Prefix begins all keys and channels. Locks of a quorum and locks of a
+	// single Redis do not exclude each other, and must not share a prefix. Up to
+	// 128 bytes of UTF-8 without braces. Defaults to "dlmq:".
+	Prefix string
+	// LivenessWindow bounds how long a waiter that has died can hold up those
+	// behind it. It must be between 100ms and 1h. Defaults to 20s.
+	LivenessWindow time.Duration
+	// KeepTokens is how long the last token of a key is remembered after its
+	// last lock has ended, see [Options.KeepTokens]. Defaults to 24h.
+	KeepTokens time.Duration
+	// NodeTimeout bounds the wait for one node in one step of a call. A node
+	// that is slower does not count in that step; a majority of faster ones is
+	// never kept waiting for it. Who does not wait for a lock, and is refused though
+	// nobody has a majority, asks again for as long. It must be between 1ms and 1m. Defaults to
+	// 250ms; half the TTL if that is less.
+	NodeTimeout time.Duration
+	// MaxTTL bounds the TTL of all locks. A node that comes back without its
+	// data does not vote for this long, so that nothing which it had granted
+	// is granted again. All clients must use the same. It must be between 1s
+	// and 366 days. Defaults to 1m.
+	MaxTTL time.Duration
+}
+
+const (
+	defaultQuorumPrefix = "dlmq:"
+	defaultNodeTimeout  = 250 * time.Millisecond
+	defaultMaxTTL       = time.Minute
+)
+
+func (o *QuorumOptions) withDefaults() (QuorumOptions, error) {
+	var opts QuorumOptions
+	if o != nil {
+		opts = *o
+	}
+	opts.Prefix = cmp.Or(opts.Prefix, defaultQuorumPrefix)
+	if err := checkPrefix("QuorumOptions", opts.Prefix); err != nil {
+		return opts, err
+	}
+	return opts, checkDurations("QuorumOptions",
+		durationField{"LivenessWindow", &opts.LivenessWindow, defaultLivenessWindow, 100 * time.Millisecond, time.Hour},
+		durationField{"KeepTokens", &opts.KeepTokens, defaultKeepTokens, time.Minute, 366 * 24 * time.Hour},
+		durationField{"NodeTimeout", &opts.NodeTimeout, defaultNodeTimeout, time.Millisecond, time.Minute},
+		durationField{"MaxTTL", &opts.MaxTTL, defaultMaxTTL, time.Second, dlm.MaxTTL},
+	)
 }

@@ -179,7 +179,7 @@ func TestCancelledRequestsExpire(t *testing.T) {
 	const key = "dlm:{k}:c"
 	r.s.MustDo("ZADD", key, "1", "expired")
 	for _, id := range []string{"a", "b"} {
-		r.s.MustDo("EVAL", luaSource(t, "cancel"), "1", key, id, "600")
+		r.s.MustDo("EVAL", luaSource(t, "server/cancel"), "1", key, id, "600")
 	}
 	if ids := r.admin.ZRange(t.Context(), key, 0, -1).Val(); !slices.Equal(ids, []string{"a", "b"}) {
 		t.Errorf("the set holds %q", ids)

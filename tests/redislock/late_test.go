@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"path"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -198,7 +199,7 @@ func TestQuorumSnapshotOfLostVote(t *testing.T) {
 func TestQuorumOldProposal(t *testing.T) {
 	t.Parallel()
 	s := servers.StartRedis(t, nil)
-	source := luaSource(t, "quorum_head", "quorum_acquire")
+	source := luaSource(t, "quorum/record", "quorum/queue", "quorum/marker", "quorum/acquire")
 	c := redis.NewClient(&redis.Options{Addr: s.Addr()})
 	defer c.Close()
 	if err := c.Set(t.Context(), "p:!node", "0 "+s.RunID(), 0).Err(); err != nil {
@@ -403,12 +404,16 @@ func TestQuorumBeginsThoughGivenUp(t *testing.T) {
 	}
 }
 
-// luaSource puts together a script of the quorum.
+// luaSource concatenates Lua files. Those of an internal package are named PACKAGE/FILE.
 func luaSource(t *testing.T, names ...string) string {
 	t.Helper()
 	var source strings.Builder
 	for _, name := range names {
-		text, err := os.ReadFile("../../backends/redislock/lua/" + name + ".lua")
+		dir, file := path.Split(name)
+		if dir != "" {
+			dir = "internal/" + dir
+		}
+		text, err := os.ReadFile("../../backends/redislock/" + dir + "lua/" + file + ".lua")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -430,7 +435,7 @@ func TestQuorumLateToken(t *testing.T) {
 	keys := []string{"p:{k}", "p:{k}:q", "p:!node"}
 	acquire := func(attempt int) int64 {
 		t.Helper()
-		reply, err := c.Eval(t.Context(), luaSource(t, "quorum_head", "quorum_acquire"), keys,
+		reply, err := c.Eval(t.Context(), luaSource(t, "quorum/record", "quorum/queue", "quorum/marker", "quorum/acquire"), keys,
 			"a", 10000000, "", 60000, 0, 0, attempt, 1020000).Slice()
 		if err != nil {
 			t.Fatal(err)
@@ -438,14 +443,14 @@ func TestQuorumLateToken(t *testing.T) {
 		return reply[2].(int64)
 	}
 	first := acquire(1)
-	if err := c.Eval(t.Context(), luaSource(t, "quorum_head", "quorum_settle"), keys[:2], "a", 1, 0, 0, "", 60000).Err(); err != nil {
+	if err := c.Eval(t.Context(), luaSource(t, "quorum/record", "quorum/queue", "quorum/rollback"), keys[:2], "a", 1, 0, 0, "", 60000).Err(); err != nil {
 		t.Fatal(err)
 	}
 	second := acquire(2)
 	if second <= first {
 		t.Fatalf("token %d after %d", second, first)
 	}
-	set, err := c.Eval(t.Context(), luaSource(t, "quorum_head", "quorum_token"), keys[:2], "a", first, 1).Int()
+	set, err := c.Eval(t.Context(), luaSource(t, "quorum/record", "quorum/commit"), keys[:2], "a", first, 1).Int()
 	if err != nil || set != 0 {
 		t.Errorf("set: %d, %v", set, err)
 	}
@@ -465,20 +470,20 @@ func TestQuorumLateGiveBack(t *testing.T) {
 		t.Fatal(err)
 	}
 	keys := []string{"p:{k}", "p:{k}:q", "p:!node"}
-	reply, err := c.Eval(t.Context(), luaSource(t, "quorum_head", "quorum_acquire"), keys,
+	reply, err := c.Eval(t.Context(), luaSource(t, "quorum/record", "quorum/queue", "quorum/marker", "quorum/acquire"), keys,
 		"a", 10000000, "", 60000, 0, 0, 1, 1020000).Slice()
 	if err != nil {
 		t.Fatal(err)
 	}
 	extend := func() {
 		t.Helper()
-		kept, err := c.Eval(t.Context(), luaSource(t, "quorum_extend"), keys[:1], 60000, "", "a", reply[2], 10000000, 1).Int64Slice()
+		kept, err := c.Eval(t.Context(), luaSource(t, "quorum/record", "quorum/extend"), keys[:1], 60000, "", "a", reply[2], 10000000, 1).Int64Slice()
 		if err != nil || kept[0] != 1 {
 			t.Fatalf("renewed: %v, %v", kept, err)
 		}
 	}
 	extend()
-	if err := c.Eval(t.Context(), luaSource(t, "quorum_head", "quorum_settle"), keys[:2], "a", 1, 0, 0, "", 60000).Err(); err != nil {
+	if err := c.Eval(t.Context(), luaSource(t, "quorum/record", "quorum/queue", "quorum/rollback"), keys[:2], "a", 1, 0, 0, "", 60000).Err(); err != nil {
 		t.Fatal(err)
 	}
 	extend()

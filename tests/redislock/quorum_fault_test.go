@@ -634,12 +634,12 @@ func TestQuorumQueueExpiresWithinScript(t *testing.T) {
 	defer admin.Close()
 	name := record(q.prefix, "k")
 	second := time.Second.Microseconds()
-	reply, err := admin.Eval(t.Context(), source(t, admin, "cancellable", "quorum_head", "quorum_acquire"), []string{name, name + ":q", q.prefix + "!node"},
+	reply, err := admin.Eval(t.Context(), source(t, admin, "server/cancellable", "quorum/record", "quorum/queue", "quorum/marker", "quorum/acquire"), []string{name, name + ":q", q.prefix + "!node"},
 		"b", second, "", 0, second, 0, 1, 0).Result()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if list, ok := reply.([]any); !ok || len(list) != 7 || list[0] != int64(0) || list[2] != "a" || list[6] == int64(0) {
+	if list, ok := reply.([]any); !ok || len(list) != 7 || list[0] != int64(0) || list[3] != "a" || list[6] == int64(0) {
 		t.Errorf("got %v, want a refusal with a place", reply)
 	}
 }

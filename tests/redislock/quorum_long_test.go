@@ -6,8 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -17,7 +15,6 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/redislock"
 	"github.com/go-dlm/dlm/driver"
-	"github.com/go-dlm/dlm/tests/servers"
 )
 
 // Many who wait are all served, also when they come from several managers.
@@ -55,122 +52,6 @@ func TestQuorumCrowd(t *testing.T) {
 	wg.Wait()
 	if served.Load() != waiters {
 		t.Errorf("%d of %d were served", served.Load(), waiters)
-	}
-}
-
-// chaosTime is for how long the nodes are broken.
-func chaosTime(t *testing.T) time.Duration {
-	text := os.Getenv("DLM_TEST_CHAOS")
-	if text == "" {
-		return 5 * time.Second
-	}
-	d, err := time.ParseDuration(text)
-	if err != nil {
-		t.Fatalf("DLM_TEST_CHAOS: %v", err)
-	}
-	return d
-}
-
-// Up to two of five nodes are killed, stopped or cut off all the time, while
-// clients take locks. Nobody holds a key together with somebody else, tokens
-// rise, and most acquisitions succeed.
-func TestQuorumChaos(t *testing.T) {
-	t.Parallel()
-	q := startNodes(t, 5, &servers.RedisConfig{Persist: true})
-	const clients, keys = 8, 2
-	managers := make([]*dlm.Manager, 4)
-	for i := range managers {
-		managers[i] = q.manager(nil)
-		l, err := managers[i].AcquireLock(t.Context(), "first", time.Second)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := l.Release(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-	}
-	type holding struct {
-		sync.Mutex
-		lock  *dlm.Lock
-		token int64
-	}
-	var held [keys]holding
-	var tried, got, lost atomic.Int64
-	ctx, stop := context.WithCancel(t.Context())
-	defer stop()
-	var wg sync.WaitGroup
-	for i := range clients {
-		wg.Go(func() {
-			m := managers[i%len(managers)]
-			for ctx.Err() == nil {
-				n := rand.N(keys)
-				h, key := &held[n], fmt.Sprint("k", n)
-				tried.Add(1)
-				actx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-				l, err := m.AcquireLock(actx, key, 2*time.Second)
-				cancel()
-				if err != nil {
-					t.Logf("acquire: %v", err)
-					continue
-				}
-				got.Add(1)
-				h.Lock()
-				if h.lock != nil && time.Now().Before(h.lock.Deadline()) {
-					t.Errorf("token %d is granted while %d is held until %v", l.Token, h.token, h.lock.Deadline())
-				}
-				if l.Token <= h.token {
-					t.Errorf("token %d after %d", l.Token, h.token)
-				}
-				h.lock, h.token = l, l.Token
-				h.Unlock()
-				select {
-				case <-time.After(rand.N(5 * time.Millisecond)): // what the lock is for
-				case <-l.Done():
-					lost.Add(1)
-				}
-				h.Lock()
-				if h.lock == l {
-					h.lock = nil
-				}
-				h.Unlock()
-				rctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-				_ = l.Release(rctx)
-				cancel()
-			}
-		})
-	}
-	end := time.Now().Add(chaosTime(t))
-	for round := 0; time.Now().Before(end); round++ {
-		a := rand.N(5)
-		b := (a + 1 + rand.N(4)) % 5
-		var heal []func()
-		for _, n := range []int{a, b} {
-			switch rand.N(4) {
-			case 0:
-				q.servers[n].Kill()
-				heal = append(heal, func() { q.servers[n].Restart() })
-			case 1:
-				q.servers[n].Pause()
-				heal = append(heal, func() { q.servers[n].Resume() })
-			case 2:
-				q.proxies[n].Blackhole()
-				heal = append(heal, func() { q.proxies[n].Resume() })
-			case 3:
-				q.proxies[n].Refuse()
-				heal = append(heal, func() { q.proxies[n].Resume() })
-			}
-		}
-		time.Sleep(200*time.Millisecond + rand.N(time.Second)) // the length of the fault
-		for _, f := range heal {
-			f()
-		}
-		time.Sleep(rand.N(300 * time.Millisecond))
-	}
-	stop()
-	wg.Wait()
-	t.Logf("%d acquisitions, %d within 5s: %.3f %%, %d lost", tried.Load(), got.Load(), 100*float64(got.Load())/float64(max(tried.Load(), 1)), lost.Load())
-	if got.Load() == 0 {
-		t.Error("nothing was granted")
 	}
 }
 

@@ -26,7 +26,7 @@ func TestSingleAllAfterClockIsSetBack(t *testing.T) {
 	if _, err := b.Acquire(t.Context(), driver.Request{Key: "3", Owner: "3", TTL: time.Minute, Limit: 1}); err != nil {
 		t.Fatal(err)
 	}
-	acquire, all := timed(source(t, r.admin, acquireParts...)), timed(source(t, r.admin, "record", "cancellable", "acquire_all"))
+	acquire, all := timed(source(t, r.admin, acquireParts...)), timed(source(t, r.admin, "server/cancellable", "record", "grants", "queue", "admission", "acquire_all"))
 	const keep, life, ttl = 24 * 60 * 60 * 1000, 700_000, 1_000_000
 	for i, kinds := range [][]string{{"x1"}, {"s1", "s1"}, {"s1", "x1"}, {"x1", "x1"}} {
 		now := time.Now().UnixMicro()
@@ -41,13 +41,13 @@ func TestSingleAllAfterClockIsSetBack(t *testing.T) {
 			return reply
 		}
 		for n, kind := range kinds {
-			run(acquire, fmt.Sprint("dead", n), ttl, "", keep+ttl/1000, kind, life)
+			run(acquire, fmt.Sprint("dead", n), ttl, "", keep, kind, life)
 			now += 1000
 		}
 		now -= 3_600_000_000
 		granted := false
 		for range 40 {
-			reply := run(all, "", "me", ttl, keep+ttl/1000).([]any)
+			reply := run(all, "", keep, "me", ttl).([]any)
 			if granted = reply[0] == int64(1); granted {
 				break
 			}

@@ -763,7 +763,7 @@ func source(t *testing.T, admin *redis.Client, parts ...string) string {
 	if known, err := admin.ScriptExists(t.Context(), fmt.Sprintf("%x", sha1.Sum([]byte(text)))).Result(); err != nil || !known[0] {
 		t.Fatalf("the server does not know a script of these parts: %v, %v", known, err)
 	}
-	return strings.Replace(text, luaSource(t, "cancellable"), "", 1)
+	return strings.Replace(text, luaSource(t, "server/cancellable"), "", 1)
 }
 
 // TTL5: a script sees the keys as of when it began, but PEXPIRE goes by the clock. So a
@@ -784,7 +784,7 @@ func TestSinglePartsExpireWithinScript(t *testing.T) {
 		text := source(t, r.admin, acquireParts...)
 		name := record(r.prefix, tt.name)
 		reply, err := r.admin.Eval(t.Context(), text, []string{name, name + ":q", name + ":h"},
-			"b", time.Minute.Microseconds(), "", (time.Minute + tt.kept).Milliseconds(), "x1", time.Minute.Microseconds()).Result()
+			"b", time.Minute.Microseconds(), "", tt.kept.Milliseconds(), "x1", time.Minute.Microseconds()).Result()
 		if err != nil {
 			t.Errorf("%s: %v", tt.name, err)
 			continue

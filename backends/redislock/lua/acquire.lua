@@ -1,26 +1,86 @@
--- Grants the key, or refuses and, if asked to, gives or refreshes a ticket.
--- ARGV: owner, TTL in us, channel of the owner's manager, how long the record
--- is kept in ms, kind (x or s, then the limit), life of a ticket in us (0: no
--- ticket), and "wake" if a hand-over must not carry the grant.
--- Returns the token, or {0, holder, its token, remaining us, position, ticket},
--- or {1, limit in force}, or {2} if the owner holds the key as another kind.
-local main, owner, kind = KEYS[1], ARGV[1], ARGV[5]
-local record, last, expires, stays, more, token, ttl, since, channel, holder = read(main)
+-- Grants the key, or refuses and creates or refreshes a ticket.
+-- ARGV: owner, TTL, channel, retention, kind, ticket lifetime (0: no ticket); optionally
+-- "wake" if a notification must not carry the grant, and the kind to resize from.
+-- Returns the token or a refusal.
+local owner, lifetime = ARGV[1], tonumber(ARGV[6])
+local request = {
+  owner = owner, expires = now + lifetime, lifetime = lifetime,
+  kind = ARGV[5], ttl = ARGV[2], since = now, channel = ARGV[3], wakeOnly = ARGV[7] == 'wake' and 'wake',
+}
+local lock = open(KEYS[1], ARGV[4])
 
--- Almost always: nobody holds the key and nobody waits for it.
-if expires <= now and not more and kind == 'x1' then
-  if last >= now then
-    token = last + 1
-  else
-    token = now
+-- After a resize, holders and waiters still name their original limit.
+local function equivalent(a, b) return a == b or limitOf(a) > 1 and limitOf(b) > 1 end
+
+local function resize(from)
+  if limitInForce(lock) ~= limitOf(from) or lock.queued and call('ZSCORE', lock.queue, owner) then return end
+  requireMemory()
+  if lock.kind then
+    lock.kind = request.kind
+    call('HSET', lock.key, 'm', lock.kind)
   end
-  local kept = ARGV[4] * 1000
-  local short = stays < now + kept or stays > now + 2 * kept
-  if short then stays = now + math.floor(ARGV[4] * 1.125) * 1000 end -- so that it is seldom
-  call('HSET', main, 'h', pack(token, now + ARGV[2], stays, false, token, ARGV[2], now, ARGV[3], owner))
-  if short then call('PEXPIRE', main, (stays - now) / 1000) end
-  return token
+  for _, waiter in ipairs(lock.queued and call('ZRANGE', lock.queue, 0, -1) or {}) do
+    local t = findTicket(lock, waiter)
+    if t and t.kind == from then
+      t.kind = request.kind
+      putTicket(lock, t)
+    end
+  end
 end
 
-local kept = ARGV[4] - math.ceil(ARGV[2] / 1000)
-local exact = 3 -- the last place before which only live tickets are counted
+local function storeTicket()
+  call('PEXPIRE', lock.queue, lock.retention)
+  putTicket(lock, request)
+end
+
+local function enqueue()
+  requireMemory()
+  if not lock.queued then clearOrphan(lock.queue) end
+  lock.queued, request.number = true, nextNumber(lock)
+  call('ZADD', lock.queue, decimal(request.number), owner)
+  storeTicket()
+end
+
+-- Expired tickets are discounted only near the head, where waiters poll more often.
+local function position()
+  local rank = call('ZRANK', lock.queue, owner) or 0
+  if rank == 0 or rank > 3 then return rank + 1 end
+  local live = 0
+  for _, waiter in ipairs(call('ZRANGE', lock.queue, 0, rank - 1)) do
+    local t = findTicket(lock, waiter)
+    if t and t.expires > now then live = live + 1 end
+  end
+  return live + 1
+end
+
+local existing = findGrant(lock, owner)
+if existing then
+  if not equivalent(request.kind, existing.kind) then return save(lock, {2}) end
+  renew(lock, existing, request.ttl)
+  serve(lock)
+  return save(lock, existing.token)
+end
+if ARGV[8] then resize(ARGV[8]) end
+
+local ticket = findTicket(lock, owner)
+if ticket and (ticket.expires + ticket.lifetime <= now or not call('ZSCORE', lock.queue, owner)) then
+  removeTicket(lock, owner)
+  ticket = nil
+end
+local limit = limitInForce(lock, owner)
+if ticket and limit ~= limitOf(request.kind) and equivalent(request.kind, ticket.kind) then request.kind = ticket.kind end
+if limit and limit ~= limitOf(request.kind) then return save(lock, {1, limit}) end
+if ticket then
+  request.number, request.since = ticket.number, ticket.since
+  if lifetime > 0 then storeTicket() end
+end
+
+local available, granted = serve(lock, owner)
+if not ticket and available and compatible(lock, request.kind) then
+  requireMemory()
+  granted = grant(lock, request, now + request.ttl)
+end
+if granted then return save(lock, granted.token) end
+if not ticket and lifetime > 0 then enqueue() end
+save(lock)
+return held(lock, request.number and position() or 0, request.number or 0)

@@ -1,6 +1,12 @@
--- Makes the grant of one who holds the key alone a shared one, and serves the queue.
--- ARGV: owner, token, how long the record is kept in ms.
--- Returns 1, or if the grant is not there 0, or 2 if somebody else holds the key, or
--- 3 if it is one of several permits.
-local main, owner, wanted, kept = KEYS[1], ARGV[1], tonumber(ARGV[2]), ARGV[3]
-local _, last, expires, stays, more, token, ttl, since, channel, holder = read(main)
+-- Turns an exclusive lock into a shared one and serves the queue.
+-- ARGV: owner, token, retention.
+-- Returns 1, lostStatus, or 3 if the grant is a permit.
+local lock = open(KEYS[1], ARGV[3])
+local g = findGrant(lock, ARGV[1])
+if not g or g.token ~= tonumber(ARGV[2]) then return save(lock, lostStatus(lock)) end
+if limitOf(g.kind) > 1 then return save(lock, 3) end
+lock.sole, g.kind = nil, 's1'
+putGrant(lock, g)
+save(lock)
+serve(lock)
+return save(lock, 1)

@@ -1,6 +1,14 @@
--- Removes the grant with a token, or all if it is "0", and hands the key on.
--- ARGV: token, how long the record is kept in ms.
--- Returns for each that was removed: owner, token, kind, TTL in us, for how long
--- it was held, and for how long it would have gone on.
-local main, wanted, kept = KEYS[1], tonumber(ARGV[1]), ARGV[2]
-local _, last, expires, stays, more, token, ttl, since, channel, holder = read(main)
+-- Removes the grant with a token, or all grants if it is 0, and serves the queue.
+-- ARGV: token, retention.
+-- Returns the removed grants in the format of inspect.lua.
+local token, removed = tonumber(ARGV[1]), {}
+local lock = open(KEYS[1], ARGV[2])
+for _, g in ipairs(liveGrants(lock)) do
+  if token == 0 or g.token == token then
+    removed[#removed + 1] = describe(g)
+    notify(lock, 'l', 0, g)
+    removeGrant(lock, g.owner)
+  end
+end
+serve(lock)
+return save(lock, {removed, {}})

@@ -1,0 +1,56 @@
+package redislock
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/go-dlm/dlm/backends/redislock/internal/server"
+	"github.com/go-dlm/dlm/driver"
+)
+
+var errCrossSlot = fmt.Errorf("redislock: the locks are in different slots of a cluster: %w", errors.ErrUnsupported)
+
+// AcquireAll implements [driver.MultiAcquirer]. In a cluster it refuses locks in
+// different slots, with an error that matches [errors.ErrUnsupported].
+func (b *Backend) AcquireAll(ctx context.Context, reqs []driver.Request) ([]driver.Lease, error) {
+	if err := b.ready(ctx); err != nil {
+		return nil, err
+	}
+	call := server.Call{Script: acquireAllScript, Args: []any{server.Channel(b.opts.Prefix, reqs[0].Manager), b.retention}, Ack: true}
+	for _, req := range reqs {
+		if b.conn.Cluster != nil && server.Slot(req.Key) != server.Slot(reqs[0].Key) {
+			return nil, errCrossSlot
+		}
+		call.Keys = append(call.Keys, b.keys(req.Key)...)
+		call.Args = append(call.Args, req.Owner, server.Micros(req.TTL))
+		call.Owners = append(call.Owners, req.Owner)
+	}
+	reply, err := b.conn.Do(ctx, call)
+	if server.HasCode(err, "CROSSSLOT") {
+		return nil, errCrossSlot // a cluster behind a single-server client
+	}
+	if err != nil {
+		return nil, err
+	}
+	leases, err := readAcquireAll(reqs, reply)
+	if err == nil && reply.Unacked != nil {
+		return nil, b.rollBackUnacked(ctx, *reply.Unacked, leases...)
+	}
+	return leases, err
+}
+
+func readAcquireAll(reqs []driver.Request, reply *server.Reply) ([]driver.Lease, error) {
+	if reply.Int() != server.StatusOK {
+		index := reply.Int()
+		if index < 1 || index > int64(len(reqs)) {
+			return nil, reply.Unexpected(index)
+		}
+		return nil, readRefusal(reqs[index-1], reply.List())
+	}
+	leases := make([]driver.Lease, len(reqs))
+	for i, req := range reqs {
+		leases[i] = leaseFor(req, reply.Int())
+	}
+	return leases, reply.Err()
+}

@@ -1,0 +1,90 @@
+package redislock
+
+import (
+	"cmp"
+	"sync/atomic"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/backends/redislock/internal/server"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/task"
+)
+
+// Backend keeps locks in one Redis: a server, a primary found through
+// Sentinel, or a cluster. It is safe for concurrent use.
+type Backend struct {
+	conn      *server.Conn
+	opts      Options
+	retention int64
+	lister    server.Lister
+	tasks     *task.Group
+
+	verified  atomic.Bool
+	verifying chan struct{} // held by the call that tests the server
+}
+
+var (
+	_ driver.Backend       = (*Backend)(nil)
+	_ driver.Notifier      = (*Backend)(nil)
+	_ driver.Inspector     = (*Backend)(nil)
+	_ driver.Forcer        = (*Backend)(nil)
+	_ driver.Downgrader    = (*Backend)(nil)
+	_ driver.MultiAcquirer = (*Backend)(nil)
+	_ driver.Resizer       = (*Backend)(nil)
+	_ driver.Checker       = (*Backend)(nil)
+)
+
+// New returns a backend that uses client. It sends nothing yet and does not modify or
+// close the client.
+//
+// A *redis.Ring, also inside a wrapper, is refused with an error that matches
+// [errors.ErrUnsupported]: it moves keys when a shard fails, so a lock would be
+// granted twice.
+func New(client redis.UniversalClient, opts *Options) (*Backend, error) {
+	o, err := opts.withDefaults()
+	if err := cmp.Or(server.Validate(client), err); err != nil {
+		return nil, err
+	}
+	b := &Backend{
+		conn:      server.New(client, server.Config{Prefix: o.Prefix, Replicas: o.Replicas, ReplicaTimeout: o.ReplicaTimeout}),
+		opts:      o,
+		retention: server.Retention(o.KeepTokens, o.LivenessWindow),
+		tasks:     task.NewGroup(),
+		verifying: make(chan struct{}, 1),
+	}
+	b.lister = server.Lister{Scan: b.conn.Scan, Inspect: b.Inspect}
+	return b, nil
+}
+
+// NewLockManager returns a manager over a client, which remains the caller's to
+// close. A nil cfg or nil opts mean the defaults.
+func NewLockManager(client redis.UniversalClient, cfg *dlm.LockConfig, opts *Options) (*dlm.Manager, error) {
+	b, err := New(client, opts)
+	if err != nil {
+		return nil, err
+	}
+	return dlm.NewManager(b, cfg)
+}
+
+// Properties implements [driver.Backend].
+func (b *Backend) Properties() driver.Properties {
+	return driver.Properties{
+		Name:           "redis",
+		Tokens:         driver.TokensClock,
+		LivenessWindow: b.opts.LivenessWindow,
+		FairQueue:      true,
+		SharedMode:     true,
+		Permits:        true,
+		Downgrade:      true,
+		MultiAcquire:   true,
+		Resize:         true,
+	}
+}
+
+// Close implements [driver.Backend]. The client stays open.
+func (b *Backend) Close() error {
+	b.tasks.Stop()
+	return nil
+}

@@ -1,0 +1,117 @@
+package quorum
+
+import (
+	"slices"
+	"time"
+
+	"github.com/go-dlm/dlm/backends/redislock/internal/server"
+	"github.com/go-dlm/dlm/driver"
+)
+
+// The statuses of a ballot. All but the last come from lua/acquire.lua.
+const (
+	refused = iota
+	grantedNow
+	grantedBefore
+	unknown
+)
+
+// ballot is one node's response to a vote.
+type ballot struct {
+	status    int64
+	token     int64  // of the grant, or of the holder
+	holder    string // empty unless another owner holds the key
+	remaining time.Duration
+	position  int
+	ticket    int64 // the owner's ticket number, or 0; a grant has consumed it
+}
+
+func readBallot(r *server.Reply, clock *nodeClock) (ballot, error) {
+	status := r.Int()
+	clock.observe(r.Int())
+	b := ballot{status: status, token: r.Int(), holder: r.Text(), remaining: r.Duration(), position: int(r.Int()), ticket: r.Int()}
+	return b, r.Err()
+}
+
+func (b ballot) granted() bool { return b.status == grantedNow || b.status == grantedBefore }
+
+// tally evaluates the ballots that have arrived.
+type tally struct {
+	*round[ballot]
+	majority int
+	previous int64 // the token that an earlier call returned to this owner, or 0
+}
+
+func (t *tally) grants() int { return t.count(ballot.granted) }
+
+func (t *tally) refusals() int { return len(t.values) - t.grants() }
+
+// keepsPrevious reports whether a majority still has the earlier grant. Then nobody
+// else has held the key since, and the token must stay.
+func (t *tally) keepsPrevious() bool {
+	return t.count(func(b ballot) bool { return b.status == grantedBefore && b.token == t.previous }) >= t.majority
+}
+
+// decided reports whether no further ballot can change the outcome.
+func (t *tally) decided() bool {
+	if t.grants() >= t.majority {
+		return t.previous == 0 || t.keepsPrevious() || t.pending == 0
+	}
+	return t.grants()+t.pending < t.majority && t.hasMajority()
+}
+
+// winningToken returns the token to commit, or 0 if the vote is not won.
+func (t *tally) winningToken() int64 {
+	if t.grants() < t.majority || !t.decided() {
+		return 0
+	}
+	token := t.previous
+	for _, b := range t.values {
+		if b.granted() && !t.keepsPrevious() {
+			token = max(token, b.token)
+		}
+	}
+	return token
+}
+
+// largestTicket is behind the tickets of all earlier waiters, because majorities overlap.
+func (t *tally) largestTicket() (ticket int64) {
+	for _, b := range t.values {
+		ticket = max(ticket, b.ticket)
+	}
+	return ticket
+}
+
+// support counts the nodes that name the same holder as b.
+func (t *tally) support(b ballot) int {
+	return t.count(func(other ballot) bool { return other.holder != "" && other.holder == b.holder })
+}
+
+// isSplit reports whether some nodes granted a lost vote and no other owner has a majority.
+func (t *tally) isSplit() bool {
+	return t.grants() > 0 && !slices.ContainsFunc(t.values, func(b ballot) bool { return t.support(b) >= t.majority })
+}
+
+// heldError combines the ballots of a majority.
+func (t *tally) heldError() *driver.HeldError {
+	held := &driver.HeldError{}
+	var remaining []time.Duration
+	var positions []int
+	for _, b := range t.values {
+		remaining = append(remaining, b.remaining)
+		if b.position > 0 {
+			positions = append(positions, b.position)
+		}
+		// A holder on fewer nodes may be one whose release has not reached them yet.
+		if 2*t.support(b) > len(t.values) {
+			held.Holder, held.Token = b.holder, b.token
+		}
+	}
+	slices.Sort(remaining)
+	slices.Sort(positions)
+	held.Remaining = remaining[t.majority-1]
+	if len(positions) > 0 {
+		held.Position = positions[len(positions)/2]
+	}
+	return held
+}

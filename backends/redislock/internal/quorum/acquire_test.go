@@ -1,0 +1,132 @@
+package quorum
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/go-dlm/dlm/backends/redislock/internal/server"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
+)
+
+// fakeNode is a client hook that handles scripts in place of a server. Only votes have
+// four keys; all other scripts succeed.
+type fakeNode struct {
+	vote   func() ([]any, error)
+	others atomic.Int64
+}
+
+func (*fakeNode) DialHook(next redis.DialHook) redis.DialHook { return next }
+
+func (*fakeNode) ProcessHook(next redis.ProcessHook) redis.ProcessHook { return next }
+
+func (f *fakeNode) ProcessPipelineHook(redis.ProcessPipelineHook) redis.ProcessPipelineHook {
+	return func(_ context.Context, cmds []redis.Cmder) error {
+		for _, cmd := range cmds {
+			reply, err := []any{int64(server.StatusOK)}, error(nil)
+			if cmd.Args()[2] == 4 {
+				reply, err = f.vote()
+			} else {
+				f.others.Add(1)
+			}
+			cmd.(interface{ SetVal(any) }).SetVal(reply)
+			cmd.SetErr(err)
+		}
+		return nil
+	}
+}
+
+var (
+	errDial = &net.OpError{Op: "dial", Err: errors.New("refused by the test")}
+	request = driver.Request{Key: "k", Owner: "a", TTL: time.Minute, Limit: 1, Enqueue: true}
+)
+
+// votesOnce returns a node that sends a ballot after a delay, and is unreachable for later votes.
+func votesOnce(status int64, delay time.Duration) *fakeNode {
+	var voted atomic.Bool
+	return &fakeNode{vote: func() ([]any, error) {
+		if voted.Swap(true) || status == unknown {
+			return nil, errDial
+		}
+		time.Sleep(delay)
+		return []any{status, "1", "7", "", "0", "1", "5"}, nil
+	}}
+}
+
+func fakeQuorum(t *testing.T, nodes ...*fakeNode) *Backend {
+	t.Helper()
+	var clients []redis.UniversalClient
+	for _, n := range nodes {
+		c := redis.NewClient(&redis.Options{Dialer: func(context.Context, string, string) (net.Conn, error) { return nil, errDial }, Addr: "127.0.0.1:1"})
+		t.Cleanup(func() { c.Close() })
+		c.AddHook(n)
+		clients = append(clients, c)
+	}
+	b, err := New(clients, Options{NodeTimeout: 10 * time.Second, MaxTTL: time.Minute})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { b.Close() })
+	for _, n := range b.nodes {
+		n.finishSetup(nil)
+	}
+	b.setup.gate = make(chan struct{})
+	close(b.setup.gate)
+	return b
+}
+
+// The first vote may have left a ticket, although the second had no effect.
+func TestSecondVoteFails(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := fakeQuorum(t, votesOnce(grantedNow, 0), votesOnce(refused, 0), votesOnce(unknown, 0))
+		if _, err := b.Acquire(t.Context(), request); err == nil || errors.Is(err, driver.ErrHeld) || storeerr.HadNoEffect(err) {
+			t.Errorf("%v, want an unknown outcome", err)
+		}
+	})
+}
+
+func TestReleaseFollowsSlowVote(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		slow := votesOnce(grantedNow, time.Second)
+		b := fakeQuorum(t, votesOnce(grantedNow, 0), votesOnce(grantedNow, 0), slow)
+		lease, err := b.Acquire(t.Context(), request)
+		if err := cmp.Or(err, b.Release(t.Context(), lease)); err != nil {
+			t.Fatal(err)
+		}
+		synctest.Wait()
+		if slow.others.Load() != 0 {
+			t.Error("the release overtook the vote")
+		}
+		b.Close()
+		if n := slow.others.Load(); n != 1 || len(b.owners.byID) != 0 {
+			t.Errorf("%d releases reached the slow node and %d owners are left, want 1 and 0", n, len(b.owners.byID))
+		}
+	})
+}
+
+// A duplicate request that is given up must not roll back the grant of the original.
+func TestConcurrentVotesOfOneOwner(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := &fakeNode{vote: func() ([]any, error) { return votesOnce(grantedNow, time.Second).vote() }}
+		b := fakeQuorum(t, n, n, n)
+		time.AfterFunc(time.Millisecond, func() {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+			defer cancel()
+			_, _ = b.Acquire(ctx, request)
+		})
+		if _, err := b.Acquire(t.Context(), request); err != nil {
+			t.Fatal(err)
+		}
+		if b.Close(); n.others.Load() != 0 {
+			t.Errorf("%d rollbacks of a lock that is held", n.others.Load())
+		}
+	})
+}

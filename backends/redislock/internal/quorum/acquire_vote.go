@@ -1,0 +1,144 @@
+package quorum
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/go-dlm/dlm/backends/redislock/internal/server"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
+)
+
+// The special ticket numbers of lua/rollback.lua.
+const (
+	removeTicket = 0
+	keepTicket   = -1
+)
+
+// vote is one attempt to get a majority. It ends with a commit or a rollback on every
+// node, including those that respond after the decision.
+type vote struct {
+	tally
+	b       *Backend
+	req     driver.Request
+	owner   *owner
+	timeout time.Duration
+	// number keeps a delayed commit or rollback from changing a later vote's grant.
+	number   int64
+	proposal int64
+}
+
+func (v *vote) run(ctx context.Context) (driver.Lease, error) {
+	for _, slots := range []chan struct{}{v.owner.voting, v.b.voteSlots} {
+		select {
+		case slots <- struct{}{}:
+			defer func() { <-slots }()
+		case <-ctx.Done():
+			return driver.Lease{}, storeerr.NotApplied(fmt.Errorf("redislock: waiting for earlier acquisitions: %w", server.NoResponse(ctx)))
+		}
+	}
+	v.collectBallots(ctx)
+	if token := v.winningToken(); token != 0 && v.commit(ctx, token) {
+		lease := driver.Lease{Key: v.req.Key, Owner: v.req.Owner, Token: token, TTL: v.req.TTL}
+		v.owner.recordLease(lease)
+		return lease, nil
+	}
+	if v.owner.returnedToken() != 0 && v.refusals() < v.majority {
+		v.rollBackRepeat(ctx)
+		return driver.Lease{}, v.undecided(ctx)
+	}
+	v.rollBack(ctx)
+	if !v.hasMajority() {
+		return driver.Lease{}, v.undecided(ctx)
+	}
+	return driver.Lease{}, v.heldError()
+}
+
+func (v *vote) collectBallots(ctx context.Context) {
+	b, opts := v.b, &v.b.opts
+	v.number, v.proposal = b.lastVote.Add(1), b.clock.now()
+	v.majority, v.previous = b.majority, v.owner.returnedToken()
+	call := b.ownerCall(acquireScript, v.owner.id,
+		server.Micros(v.req.TTL), server.Channel(opts.Prefix, v.req.Manager), opts.retention(),
+		server.TicketLifetime(v.req, opts.LivenessWindow), v.proposal, v.number, server.Micros(opts.quarantine()))
+	call.Keys = append(call.Keys, b.markerKey())
+	v.round = broadcast(ctx, b, schedule{timeout: v.timeout, owner: v.owner}, func(ctx context.Context, n *node) (ballot, error) {
+		reply, err := n.do(ctx, call)
+		if err != nil {
+			return ballot{}, err
+		}
+		return readBallot(reply, &b.clock)
+	})
+	v.wait(ctx, v.decided)
+}
+
+// followUp calls f for each node that the vote may have changed, once its request there
+// has ended. If the outcome is unknown, the ballot has the status unknown.
+func (v *vote) followUp(ctx context.Context, f func(context.Context, *node, ballot) bool) *round[bool] {
+	s := schedule{timeout: v.timeout, owner: v.owner, cleanup: true}
+	return broadcast(ctx, v.b, s, func(ctx context.Context, n *node) (bool, error) {
+		r := v.results[n.index]
+		if r.err != nil {
+			r.value = ballot{status: unknown}
+		}
+		return !storeerr.HadNoEffect(r.err) && f(ctx, n, r.value), nil
+	})
+}
+
+// commit reports whether a majority has stored the token. Every later majority then
+// includes a node that issues a larger one.
+func (v *vote) commit(ctx context.Context, token int64) bool {
+	hasToken := func(b ballot) bool { return b.granted() && b.token == token }
+	r := v.followUp(ctx, func(ctx context.Context, n *node, b ballot) bool {
+		switch {
+		case hasToken(b):
+			return true
+		case b.status != refused:
+			return n.succeeds(ctx, v.b.ownerCall(commitScript, v.owner.id, token, v.number)) && b.granted()
+		case b.ticket != 0:
+			v.rollBackOn(ctx, n, removeTicket)
+		}
+		return false
+	})
+	stored := func() bool { return max(v.count(hasToken), r.count(func(ok bool) bool { return ok })) >= v.majority }
+	r.wait(ctx, stored)
+	return stored()
+}
+
+// rollBack removes the grants of a lost vote, and gives a waiter the same ticket number
+// on all nodes. It waits only for the nodes that have responded to the vote.
+func (v *vote) rollBack(ctx context.Context) {
+	common, agreed := cmp.Or(v.largestTicket(), v.proposal), v.hasMajority()
+	r := v.followUp(ctx, func(ctx context.Context, n *node, b ballot) bool {
+		ticket := common
+		switch {
+		case !v.req.Enqueue, b.status == unknown:
+			ticket = keepTicket
+		case !agreed:
+			ticket = cmp.Or(b.ticket, common) // a timeout must not cost the waiter its position
+		}
+		misplaced := v.req.Enqueue && b.ticket != 0 && b.ticket != ticket
+		return (b.status != refused || misplaced) && v.rollBackOn(ctx, n, ticket)
+	})
+	r.wait(ctx, func() bool {
+		return !slices.ContainsFunc(v.responded, func(i int) bool { return !slices.Contains(r.responded, i) })
+	})
+}
+
+// rollBackRepeat ends an undecided vote of an owner that may still hold the lock. It
+// removes only what this vote is known to have created.
+func (v *vote) rollBackRepeat(ctx context.Context) {
+	v.followUp(ctx, func(ctx context.Context, n *node, b ballot) bool {
+		created := b.status == grantedNow || b.status == refused && b.ticket != 0
+		return created && v.rollBackOn(ctx, n, removeTicket)
+	})
+}
+
+func (v *vote) rollBackOn(ctx context.Context, n *node, ticket int64) bool {
+	opts := &v.b.opts
+	return n.succeeds(ctx, v.b.ownerCall(rollbackScript, v.owner.id, v.number, ticket,
+		server.TicketLifetime(v.req, opts.LivenessWindow), server.Channel(opts.Prefix, v.req.Manager), opts.retention()))
+}

@@ -1,0 +1,64 @@
+package quorum
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+	"strings"
+
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
+)
+
+var (
+	errConnecting       = storeerr.NotApplied(errors.New("redislock: still connecting"))
+	errNoMajority error = &driver.UnreachableError{Err: errors.New("redislock: a majority of the nodes does not respond")}
+)
+
+// undecidedError reports that too few nodes responded to decide a call.
+type undecidedError struct {
+	responses, pending int
+	errs               []error
+}
+
+func (e *undecidedError) Error() string {
+	parts := []string{fmt.Sprintf("redislock: %d of %d nodes answered", e.responses, e.responses+e.pending+len(e.errs))}
+	for _, err := range e.errs {
+		parts = append(parts, err.Error())
+	}
+	if e.pending > 0 {
+		parts = append(parts, "no reply from the others yet")
+	}
+	return strings.Join(parts, "; ")
+}
+
+// Unwrap exposes the nodes' errors only if all nodes failed in the same way. Otherwise
+// one node's "no effect" would be taken for the quorum's.
+func (e *undecidedError) Unwrap() []error {
+	if e.pending > 0 || errors.Is(errors.Join(e.errs...), context.DeadlineExceeded) {
+		return []error{&driver.UnreachableError{Err: context.DeadlineExceeded}}
+	}
+	for _, kind := range []error{driver.ErrInvalid, driver.ErrNotApplied, driver.ErrClosed} {
+		if e.responses == 0 && !slices.ContainsFunc(e.errs, func(err error) bool { return !errors.Is(err, kind) }) {
+			return e.errs
+		}
+	}
+	if slices.ContainsFunc(e.errs, isNetworkError) {
+		return []error{errNoMajority}
+	}
+	return nil
+}
+
+func isNetworkError(err error) bool {
+	return errors.As(err, new(*net.OpError)) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+}
+
+func withContextError(ctx context.Context, err error) error {
+	if ctx.Err() == nil {
+		return err
+	}
+	return fmt.Errorf("%w: %w", ctx.Err(), err)
+}

@@ -1,0 +1,101 @@
+package quorum
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/go-dlm/dlm/backends/redislock/internal/server"
+	"github.com/go-dlm/dlm/driver"
+)
+
+// listTimeout limits each round of a listing, which takes longer than one for a lock.
+const listTimeout = 5 * time.Second
+
+// Inspect implements [driver.Inspector].
+func (b *Backend) Inspect(ctx context.Context, key string) (driver.KeyInfo, error) {
+	return b.inspect(ctx, key, b.opts.NodeTimeout)
+}
+
+func (b *Backend) inspectForList(ctx context.Context, key string) (driver.KeyInfo, error) {
+	return b.inspect(ctx, key, listTimeout)
+}
+
+func (b *Backend) inspect(ctx context.Context, key string, timeout time.Duration) (driver.KeyInfo, error) {
+	if err := b.ready(ctx); err != nil {
+		return driver.KeyInfo{}, err
+	}
+	views, err := read(ctx, b, timeout, func(ctx context.Context, n *node) (driver.KeyInfo, error) {
+		reply, err := n.do(ctx, server.Call{Script: inspectScript, Keys: b.keys(key)})
+		if err != nil {
+			return driver.KeyInfo{}, err
+		}
+		return reply.KeyInfo(key)
+	})
+	info := driver.KeyInfo{Key: key, Holders: commonHolder(views, b.majority), Waiters: commonWaiters(views)}
+	info.Limit = min(1, len(info.Holders)+len(info.Waiters))
+	return info, err
+}
+
+// read returns the responses of a majority, and of the nodes that follow within
+// NodeTimeout. It cancels the other requests, which change nothing.
+func read[T any](ctx context.Context, b *Backend, timeout time.Duration, request func(context.Context, *node) (T, error)) ([]T, error) {
+	requestCtx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	r := broadcast(ctx, b, schedule{timeout: timeout}, func(_ context.Context, n *node) (T, error) { return request(requestCtx, n) })
+	if r.wait(ctx, r.hasMajority); !r.hasMajority() {
+		return nil, r.undecided(ctx)
+	}
+	r.waitAtMost(ctx, b.opts.NodeTimeout)
+	return r.values, nil
+}
+
+// commonHolder returns the grant that a majority has, with the time left on a majority.
+func commonHolder(views []driver.KeyInfo, majority int) []driver.HolderInfo {
+	var all []driver.HolderInfo
+	for _, view := range views {
+		all = append(all, view.Holders...)
+	}
+	slices.SortFunc(all, func(a, b driver.HolderInfo) int { return cmp.Compare(b.Remaining, a.Remaining) })
+	nodes := make(map[driver.Lease]int)
+	for _, h := range all {
+		grant := driver.Lease{Owner: h.Owner, Token: h.Token}
+		if nodes[grant]++; nodes[grant] == majority {
+			return []driver.HolderInfo{h}
+		}
+	}
+	return nil
+}
+
+// commonWaiters returns the waiters that most views have, in the order of the longest queue.
+func commonWaiters(views []driver.KeyInfo) (waiters []driver.WaiterInfo) {
+	slices.SortStableFunc(views, func(a, b driver.KeyInfo) int { return len(b.Waiters) - len(a.Waiters) })
+	nodes := make(map[string]int)
+	for _, view := range views {
+		for _, w := range view.Waiters {
+			if nodes[w.Owner]++; nodes[w.Owner] == 1 {
+				waiters = append(waiters, w)
+			}
+		}
+	}
+	return slices.DeleteFunc(waiters, func(w driver.WaiterInfo) bool { return 2*nodes[w.Owner] <= len(views) })
+}
+
+// List implements [driver.Inspector].
+func (b *Backend) List(ctx context.Context, prefix, after string, limit int) ([]driver.KeyInfo, error) {
+	if err := b.ready(ctx); err != nil {
+		return nil, err
+	}
+	return b.lister.List(ctx, prefix, after, limit)
+}
+
+func (b *Backend) scan(ctx context.Context, prefix string) ([]string, error) {
+	keys, err := read(ctx, b, listTimeout, func(ctx context.Context, n *node) ([]string, error) {
+		if err := n.setupError(); err != nil {
+			return nil, err
+		}
+		return n.conn.Scan(ctx, prefix)
+	})
+	return slices.Concat(keys...), err
+}

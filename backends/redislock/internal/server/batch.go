@@ -1,0 +1,107 @@
+package server
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+
+	"github.com/go-dlm/dlm/driver/flow"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
+)
+
+const (
+	maxBatch = 128
+	// parallelBatches lets the client and the server work at the same time.
+	parallelBatches = 3
+	// maxPipelines also counts stalled batches. It leaves connections for renewals
+	// when the server is slow.
+	maxPipelines = 12
+)
+
+// request is one attempt to send a call.
+type request struct {
+	*Call
+	target
+	ctx context.Context
+	id  string
+	// claimed is set by the sender or by a caller that gives up, whichever is first.
+	claimed atomic.Bool
+
+	done  chan struct{}
+	reply *Reply
+	err   error
+}
+
+// lane batches requests into pipelines. Each cluster node has its own lanes, so a hung
+// node does not delay the others.
+//
+// It uses flow.Batcher without batch.Sender, because even a lone call needs its own
+// goroutine, and a batch must keep filling while it waits for a pipeline.
+type lane struct {
+	conn      *Conn
+	queue     *flow.Batcher[*request]
+	pipelines chan struct{}
+}
+
+type laneID struct {
+	addr    string
+	renewal bool
+}
+
+func (c *Conn) laneFor(r *request) *lane {
+	id := laneID{renewal: r.Renewal}
+	if r.node != nil {
+		id.addr = r.node.Options().Addr
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.lanes[id] == nil {
+		l := &lane{conn: c, pipelines: make(chan struct{}, maxPipelines)}
+		l.queue = flow.NewBatcher(maxBatch, parallelBatches, func(take func() []*request) { l.send(nil, take) })
+		c.lanes[id] = l
+	}
+	return c.lanes[id]
+}
+
+// submit waits for the request's reply or the end of its context.
+func (l *lane) submit(r *request) error {
+	// The ID is the batcher's key, because a pipeline can hold many calls for one lock.
+	// The batcher is never closed, so Enter cannot fail.
+	if end, _ := l.queue.Enter(r.id, r); end != nil {
+		go func() {
+			defer end()
+			l.send(r.ctx.Done(), func() []*request { return []*request{r} })
+		}()
+	}
+	select {
+	case <-r.done:
+	case <-r.ctx.Done():
+	}
+	select {
+	case <-r.done:
+		return l.conn.classifyCall(r.ctx, r.err)
+	default:
+	}
+	if r.claimed.Swap(true) {
+		return l.conn.NoResponse(r.ctx)
+	}
+	l.queue.Withdraw(r)
+	return storeerr.NotApplied(l.conn.NoResponse(r.ctx))
+}
+
+func (l *lane) send(abort <-chan struct{}, take func() []*request) {
+	select {
+	case l.pipelines <- struct{}{}:
+		defer func() { <-l.pipelines }()
+	case <-abort:
+		return
+	}
+	batch := slices.DeleteFunc(take(), func(r *request) bool { return r.claimed.Swap(true) })
+	if len(batch) == 0 {
+		return
+	}
+	l.conn.runBatch(batch)
+	for _, r := range batch {
+		close(r.done)
+	}
+}

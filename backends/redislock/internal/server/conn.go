@@ -1,0 +1,132 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"sync"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/go-dlm/dlm/internal/redisclient"
+)
+
+// Config holds the settings of a [Conn].
+type Config struct {
+	Prefix string
+	// Replicas must acknowledge a call with Ack within ReplicaTimeout.
+	Replicas       int
+	ReplicaTimeout time.Duration
+	// QuorumNode makes the permission test include the quorum's commands.
+	QuorumNode bool
+}
+
+// Conn wraps the application's client. Every method returns when its context ends,
+// whatever the client's timeouts are. It is safe for concurrent use and needs no closing.
+type Conn struct {
+	Config
+	// Single or Cluster is the go-redis client inside the application's, if it is known.
+	Single  *redis.Client
+	Cluster *redis.ClusterClient
+
+	client     redis.UniversalClient
+	unanswered unansweredSet
+	mu         sync.Mutex
+	lanes      map[laneID]*lane
+}
+
+// Validate refuses a client that cannot serve locks.
+func Validate(client redis.UniversalClient) error {
+	if v := reflect.ValueOf(client); client == nil || v.Kind() == reflect.Pointer && v.IsNil() {
+		return Package.Invalidf("client is nil")
+	}
+	if _, ok := redisclient.Underlying(client).(*redis.Ring); ok {
+		return fmt.Errorf("redislock: a *redis.Ring moves keys when a shard fails and would grant a lock twice; "+
+			"use a single-server, Sentinel or cluster client: %w", errors.ErrUnsupported)
+	}
+	return nil
+}
+
+// New wraps a valid client. It sends nothing.
+func New(client redis.UniversalClient, cfg Config) *Conn {
+	c := &Conn{Config: cfg, client: client, lanes: make(map[laneID]*lane)}
+	c.Single, _ = redisclient.Underlying(client).(*redis.Client)
+	c.Cluster, _ = redisclient.Underlying(client).(*redis.ClusterClient)
+	return c
+}
+
+// UsesSentinel reports whether the client finds its server through Sentinel.
+func (c *Conn) UsesSentinel() bool {
+	return c.Single != nil && c.Single.Options().Addr == "FailoverClient"
+}
+
+// Addr returns the server's address, or "" if it has no fixed one.
+func (c *Conn) Addr() string {
+	if c.Single == nil || c.UsesSentinel() {
+		return ""
+	}
+	return c.Single.Options().Addr
+}
+
+// NoResponse is the error of a call whose context ended while it waited for this server.
+func (c *Conn) NoResponse(ctx context.Context) error {
+	return fmt.Errorf("redislock: %s: %w", cmp.Or(c.Addr(), "primary"), NoResponse(ctx))
+}
+
+// FixPool is the advice for renewals that compete with the application for connections.
+const FixPool = "raise PipelinePoolSize in the client's options, or give the locks a client of their own"
+
+// UsesMainPool reports whether the client's pipeline pool is disabled.
+func (c *Conn) UsesMainPool() bool {
+	return c.Cluster != nil && c.Cluster.Options().PipelinePoolSize < 0 || c.Single != nil && c.Single.Options().PipelinePoolSize < 0
+}
+
+// starved reports whether a call may have failed for lack of a connection.
+func (c *Conn) starved(err error) bool {
+	if !errors.Is(err, ErrNoResponse) {
+		return isPoolError(err)
+	}
+	if c.Single == nil || c.UsesMainPool() {
+		return c.UsesMainPool()
+	}
+	stats := c.Single.PoolStats()
+	return stats.IdleConns == 0 && int(stats.TotalConns) >= c.Single.Options().PoolSize
+}
+
+// command is never retried by the client. Only then does a failure to connect prove
+// that nothing was sent.
+type command struct{ *redis.Cmd }
+
+func (command) NoRetry() bool { return true }
+
+// Command sends one command outside any batch. Its error is not classified.
+func (c *Conn) Command(ctx context.Context, args ...any) (any, error) {
+	return await(ctx, func() (any, error) {
+		cmd := command{redis.NewCmd(ctx, args...)}
+		err := c.client.Process(ctx, cmd)
+		return cmd.Val(), err
+	})
+}
+
+// await runs f in another goroutine, because go-redis ignores contexts during I/O.
+func await[T any](ctx context.Context, f func() (T, error)) (zero T, _ error) {
+	var value T
+	var err error
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		defer Package.Recover(&err)
+		value, err = f()
+	}()
+	select {
+	case <-done:
+		if err == nil || !errors.Is(err, ctx.Err()) {
+			return value, err
+		}
+	case <-ctx.Done():
+	}
+	return zero, NoResponse(ctx)
+}

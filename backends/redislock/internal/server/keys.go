@@ -1,0 +1,86 @@
+package server
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/keycodec"
+)
+
+// The suffixes of the sorted sets that belong to a lock's record. The key is the hash
+// tag of all these names, so they are in one cluster slot.
+const (
+	QueueSuffix     = ":q"
+	HoldersSuffix   = ":h"
+	cancelledSuffix = ":c"
+)
+
+// Slots is the number of slots in a Redis Cluster.
+const Slots = 16384
+
+var (
+	codec       = keycodec.Codec{Marker: '%', Safe: func(key string, i int) bool { return key[i] != '}' }}
+	globEscaper = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`, `]`, `\]`, `^`, `\^`)
+)
+
+// RecordKey names the record of a lock.
+func RecordKey(prefix, key string) string { return prefix + "{" + codec.Escape(key) + "}" }
+
+// lockKey reverses RecordKey. It returns false for any other name.
+func lockKey(prefix, record string) (string, bool) {
+	tag, opens := strings.CutPrefix(record, prefix+"{")
+	tag, closes := strings.CutSuffix(tag, "}")
+	if !opens || !closes || tag == "" {
+		return "", false
+	}
+	return codec.Unescape(tag)
+}
+
+// Channel names a manager's notification channel. It is empty without a manager.
+func Channel(prefix, manager string) string {
+	if manager == "" {
+		return ""
+	}
+	return prefix + "!" + manager
+}
+
+// EscapeGlob returns a pattern that matches only text.
+func EscapeGlob(text string) string { return globEscaper.Replace(text) }
+
+// recordPattern matches the records of the locks whose keys start with keyPrefix.
+func recordPattern(prefix, keyPrefix string) string {
+	return EscapeGlob(prefix+"{"+codec.Escape(keyPrefix)) + "*}"
+}
+
+// Slot returns a lock's cluster slot, from the CRC-16/XMODEM of its hash tag.
+func Slot(key string) int {
+	var crc uint16
+	for _, b := range []byte(codec.Escape(key)) {
+		crc ^= uint16(b) << 8
+		for range 8 {
+			crc = crc<<1 ^ (crc>>15)*0x1021
+		}
+	}
+	return int(crc % Slots)
+}
+
+// Kind is the stored form of a mode and a limit.
+func Kind(mode driver.Mode, limit int) string {
+	if mode == driver.Shared {
+		return "s1"
+	}
+	return "x" + strconv.Itoa(limit)
+}
+
+func parseKind(kind string) (driver.Mode, int, error) {
+	if kind == "s1" {
+		return driver.Shared, 1, nil
+	}
+	digits, exclusive := strings.CutPrefix(kind, "x")
+	if limit, err := strconv.Atoi(digits); exclusive && err == nil {
+		return driver.Exclusive, limit, nil
+	}
+	return 0, 0, fmt.Errorf("redislock: unknown lock kind %q; upgrade dlm", kind)
+}

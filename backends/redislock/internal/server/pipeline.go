@@ -1,0 +1,119 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+)
+
+// runBatch sets the reply or the error of each request.
+func (c *Conn) runBatch(batch []*request) {
+	ctx, cancel := batchContext(batch)
+	defer cancel()
+	if c.Cluster != nil {
+		defer time.AfterFunc(hungNodeDelay, c.reloadSlots).Stop()
+	}
+	c.runPipeline(ctx, batch, false)
+	uncached := slices.DeleteFunc(slices.Clone(batch), func(r *request) bool { return !HasCode(r.err, "NOSCRIPT") })
+	if len(uncached) > 0 {
+		c.runPipeline(ctx, uncached, true)
+	}
+	if slices.ContainsFunc(batch, func(r *request) bool { return suggestsFailover(r.err) }) {
+		c.reloadSlots()
+	}
+}
+
+// batchContext ends at the latest deadline in the batch.
+func batchContext(batch []*request) (context.Context, context.CancelFunc) {
+	if len(batch) == 1 {
+		return batch[0].ctx, func() {}
+	}
+	ctx := context.WithoutCancel(batch[0].ctx)
+	var latest time.Time
+	for _, r := range batch {
+		deadline, ok := r.ctx.Deadline()
+		if !ok {
+			return ctx, func() {}
+		}
+		if deadline.After(latest) {
+			latest = deadline
+		}
+	}
+	return context.WithDeadline(ctx, latest)
+}
+
+// runPipeline uses a pipeline even for one request. go-redis has a separate pool for
+// pipelines, so locks keep working while the application's commands fill the main pool.
+func (c *Conn) runPipeline(ctx context.Context, batch []*request, withSource bool) {
+	ack := c.Replicas > 0 && slices.ContainsFunc(batch, func(r *request) bool { return r.Ack })
+	pipe := c.client.Pipeline()
+	if ack && c.Cluster != nil {
+		pipe = batch[0].node.Pipeline() // WAIT covers only the writes of its own connection
+	}
+	add := func(args ...any) command {
+		cmd := command{redis.NewCmd(ctx, args...)}
+		_ = pipe.Process(ctx, cmd) // only queues the command
+		return cmd
+	}
+	commands := make([]command, len(batch))
+	for i, r := range batch {
+		if ack && r.asking {
+			add("asking")
+		}
+		commands[i] = add(r.commandArgs(withSource)...)
+	}
+	var wait command
+	if ack {
+		wait = add("wait", c.Replicas, c.ReplicaTimeout.Milliseconds())
+	}
+	err := execute(ctx, pipe)
+	for i, r := range batch {
+		value, cmdErr := commands[i].Result()
+		if value == nil {
+			cmdErr = cmp.Or(cmdErr, err) // the pipeline failed before this command
+		}
+		r.reply, r.err = NewReply(value), cmdErr
+		if ack {
+			r.reply.Unacked = c.waitError(wait)
+		}
+	}
+}
+
+func execute(ctx context.Context, pipe redis.Pipeliner) (err error) {
+	defer Package.Recover(&err)
+	_, err = pipe.Exec(ctx)
+	return err
+}
+
+func (r *request) commandArgs(withSource bool) []any {
+	args := append(make([]any, 0, 5+len(r.Keys)+len(r.Args)), "evalsha", r.Script.sha, len(r.Keys))
+	if withSource {
+		args[0], args[1] = "eval", r.Script.source
+	}
+	for _, key := range r.Keys {
+		args = append(args, key)
+	}
+	if r.Script.cancellable {
+		args[2] = len(r.Keys) + 1
+		args = append(args, r.Keys[0]+cancelledSuffix, r.id)
+	}
+	return append(args, r.Args...)
+}
+
+// waitError returns why a WAIT command did not confirm enough replicas, or nil.
+func (c *Conn) waitError(wait command) *Error {
+	acked, err := wait.Int()
+	switch {
+	case isForbidden(err):
+		return &Error{Problem: ProblemPermission, Detail: "replica acknowledgement needs the WAIT command", Err: err}
+	case err != nil:
+		return &Error{Problem: ProblemAcknowledgement, Detail: "WAIT failed", Err: err}
+	case acked < c.Replicas:
+		return &Error{Problem: ProblemAcknowledgement, Detail: fmt.Sprintf("%d of %d replicas within %v", acked, c.Replicas, c.ReplicaTimeout)}
+	}
+	return nil
+}
