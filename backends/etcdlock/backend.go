@@ -32,8 +32,9 @@ type Backend struct {
 	permitTries   *flow.Turns
 	queueReads    *flow.Turns
 
-	version atomic.Pointer[string] // of the server, once it has been accepted
-	proxied atomic.Pointer[bool]   // whether the endpoints are gRPC proxies, once known
+	version   atomic.Pointer[string] // of the server, once it has been accepted
+	proxied   atomic.Pointer[bool]   // whether the endpoints are gRPC proxies, once known
+	pageDepth atomic.Int64           // a hint for scan; results do not depend on it
 
 	mu        sync.Mutex
 	sessions  *sessionpool.Pool[leaseState, *entry]

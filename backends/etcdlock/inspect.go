@@ -17,8 +17,8 @@ import (
 
 const (
 	defaultListLimit = 1000
-	// maxPage bounds the keys in one response.
-	maxPage = 4000
+	// maxPage bounds the locks that one request asks for.
+	maxPage = 1000
 	// maxLeaseQueries bounds the concurrent TimeToLive requests of one call.
 	maxLeaseQueries = 16
 )
@@ -64,30 +64,55 @@ func (b *Backend) List(ctx context.Context, prefix, afterKey string, limit int) 
 	return found, err
 }
 
-// scan returns the tickets of the first limit locks in a range. One key more than
-// the limit shows where the last lock ends; pages grow if locks have many tickets.
+// scan returns the tickets of the first limit locks in a range.
+//
+// etcd counts all keys of a range, whatever the limit, which would make paging
+// quadratic. So scan starts with the keys that share as many bytes with start as
+// the keys of the previous page did, and widens the range when those run out.
 func (b *Backend) scan(ctx context.Context, start, end string, limit int) (queues [][]ticket, _ error) {
-	for page := min(limit, maxPage-1) + 1; start < end; page = min(max(2*page, defaultListLimit), maxPage) {
-		resp, err := b.get(ctx, clientv3.OpGet(start, clientv3.WithRange(end), clientv3.WithLimit(int64(page))))
+	first, depth, step := start, min(int(b.pageDepth.Load()), len(start)), 1
+	for extra := 1; start < end; { // one more key shows where the last lock ends
+		stop := min(end, after(first[:max(depth, len(b.opts.Prefix))]))
+		if stop <= start {
+			depth, step = depth-step, 2*step
+			continue
+		}
+		size := min(limit-len(queues), maxPage) + extra
+		resp, err := b.get(ctx, clientv3.OpGet(start, clientv3.WithRange(stop), clientv3.WithLimit(int64(size))))
 		if err != nil {
 			return nil, err
 		}
-		for _, t := range ticketsAmong(b.opts.Prefix, resp.Kvs) {
-			switch last := len(queues) - 1; {
-			case last >= 0 && queues[last][0].key == t.key:
-				queues[last] = append(queues[last], t)
-			case len(queues) == limit:
-				return queues, nil
-			default:
-				queues = append(queues, []ticket{t})
-			}
+		queues = groupByLock(queues, ticketsAmong(b.opts.Prefix, resp.Kvs))
+		switch {
+		case len(queues) > limit:
+			b.pageDepth.Store(int64(commonPrefix(queues[0][0].name, queues[limit][0].name)))
+			return queues[:limit], nil
+		case resp.More && len(resp.Kvs) > 0:
+			start, extra = string(resp.Kvs[len(resp.Kvs)-1].Key)+"\x00", maxPage
+		default:
+			start = stop
 		}
-		if !resp.More || len(resp.Kvs) == 0 {
-			break
-		}
-		start = string(resp.Kvs[len(resp.Kvs)-1].Key) + "\x00"
 	}
 	return queues, nil
+}
+
+// groupByLock appends tickets, which are sorted by name, to their locks' queues.
+func groupByLock(queues [][]ticket, list []ticket) [][]ticket {
+	for _, t := range list {
+		if last := len(queues) - 1; last >= 0 && queues[last][0].key == t.key {
+			queues[last] = append(queues[last], t)
+		} else {
+			queues = append(queues, []ticket{t})
+		}
+	}
+	return queues
+}
+
+func commonPrefix(a, b string) (n int) {
+	for n < min(len(a), len(b)) && a[n] == b[n] {
+		n++
+	}
+	return n
 }
 
 // ForceRelease implements [driver.Forcer]. It removes the holders at the time of

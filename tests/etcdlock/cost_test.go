@@ -3,6 +3,7 @@ package etcdlock_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -10,48 +11,68 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+
+	"github.com/go-dlm/dlm/driver"
 )
 
-// countKeys counts the keys that a client reads.
-func countKeys(keys *atomic.Int64) func(*clientv3.Config) {
-	var count func(*pb.TxnResponse)
-	count = func(resp *pb.TxnResponse) {
-		for _, op := range resp.GetResponses() {
-			keys.Add(int64(len(op.GetResponseRange().GetKvs())))
-			count(op.GetResponseTxn())
-		}
-	}
-	return func(cfg *clientv3.Config) {
-		cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainUnaryInterceptor(func(
-			ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
-		) error {
-			err := invoke(ctx, method, req, reply, cc, opts...)
-			switch resp := reply.(type) {
-			case *pb.RangeResponse:
-				keys.Add(int64(len(resp.Kvs)))
-			case *pb.TxnResponse:
-				count(resp)
-			}
-			return err
-		}))
+// work counts the keys that a client has read, and those that the server has visited for it.
+type work struct{ read, visited atomic.Int64 }
+
+func (w *work) addRange(resp *pb.RangeResponse) {
+	w.read.Add(int64(len(resp.GetKvs())))
+	w.visited.Add(resp.GetCount())
+}
+
+func (w *work) addTxn(resp *pb.TxnResponse) {
+	for _, op := range resp.GetResponses() {
+		w.addRange(op.GetResponseRange())
+		w.addTxn(op.GetResponseTxn())
 	}
 }
 
-func TestListReadsOnlyItsPage(t *testing.T) {
+func (w *work) count(cfg *clientv3.Config) {
+	cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainUnaryInterceptor(func(
+		ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+	) error {
+		err := invoke(ctx, method, req, reply, cc, opts...)
+		switch resp := reply.(type) {
+		case *pb.RangeResponse:
+			w.addRange(resp)
+		case *pb.TxnResponse:
+			w.addTxn(resp)
+		}
+		return err
+	}))
+}
+
+func TestPagingCost(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, single(t))
-	var keys atomic.Int64
-	b := r.backend(nil, countKeys(&keys))
-	const locks = 100
-	r.Must(errOf(b.AcquireAll(r.Ctx(), several(locks, time.Hour))))
-	for _, limit := range []int{1, 10} {
+	var w work
+	b := r.backend(nil, w.count)
+	const locks = 256
+	var reqs []driver.Request
+	for i := range locks {
+		reqs = append(reqs, exclusive(fmt.Sprintf("k\x00%08b/job", i), time.Hour))
+	}
+	for chunk := range slices.Chunk(reqs, 100) {
+		r.Must(errOf(b.AcquireAll(r.Ctx(), chunk)))
+	}
+	for _, limit := range []int{3, 100} {
 		after := ""
-		for range locks / limit {
+		for want := range slices.Chunk(reqs, limit) {
 			page, err := b.List(r.Ctx(), "", after, limit)
-			if n := int(keys.Swap(0)); err != nil || len(page) != limit || n > limit+1 {
-				t.Fatalf("limit %d: read %d keys for %d locks: %v", limit, n, len(page), err)
+			if err != nil || !slices.EqualFunc(page, want, func(got driver.KeyInfo, req driver.Request) bool { return got.Key == req.Key }) {
+				t.Fatalf("List after %q = %+v, %v", after, page, err)
 			}
-			after = page[limit-1].Key
+			if n := int(w.read.Swap(0)); n > limit+1 {
+				t.Errorf("limit %d: read %d keys", limit, n)
+			}
+			after = page[len(page)-1].Key
+		}
+		// Ranges that reach to the end of the prefix would take 43 visits per lock.
+		if n := w.visited.Swap(0); n > 20*locks {
+			t.Errorf("limit %d: the server visited %d keys", limit, n)
 		}
 	}
 }
@@ -60,8 +81,8 @@ func TestListReadsOnlyItsPage(t *testing.T) {
 func TestLongQueueIsNotReadAgain(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, single(t))
-	var keys atomic.Int64
-	b := r.backend(nil, countKeys(&keys))
+	var w work
+	b := r.backend(nil, w.count)
 	next := r.listen(b)
 	lease := r.Granted(b, exclusive("k", time.Hour))
 	const waiters = 50
@@ -69,9 +90,9 @@ func TestLongQueueIsNotReadAgain(t *testing.T) {
 		r.Refused(b, waiting("k", fmt.Sprint(i)))
 	}
 	r.Until("a poll reads nothing", func() bool {
-		keys.Store(0)
+		w.read.Store(0)
 		r.Refused(b, waiting("k", fmt.Sprint(waiters-1)))
-		return keys.Load() == 0
+		return w.read.Load() == 0
 	})
 	for range waiters {
 		r.Must(errOf(r.extend(b, lease, lease.TTL)))
@@ -79,7 +100,7 @@ func TestLongQueueIsNotReadAgain(t *testing.T) {
 		lease = next().Lease
 	}
 	// One key per renewal, and room for snapshots that were still in flight.
-	if n := keys.Load(); n > 4*waiters {
+	if n := w.read.Load(); n > 4*waiters {
 		t.Errorf("%d renewals and handovers read %d keys", waiters, n)
 	}
 }
