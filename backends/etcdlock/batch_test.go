@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -30,16 +31,43 @@ func TestNestedBatch(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			commit := commitFunc(func(_ context.Context, outer txn) (result, error) {
+				if len(outer.conds) > 0 {
+					return result{}, nil // the flat attempt fails
+				}
 				if len(outer.otherwise) != 2 || !outer.otherwise[1].IsDelete() {
 					t.Error("the outer transaction does not repeat the writes")
 				}
 				r, err := outer.result(&pb.TxnResponse{Succeeded: true, Responses: c.responses}, 7)
 				return r, cmp.Or(c.err, err)
 			})
-			got, err := commit.nested(t.Context(), []txn{deleteTxn("a", 1), deleteTxn("b", 2)})
+			got, err := (&combiner{commit: commit}).send(t.Context(), []txn{deleteTxn("a", 1), deleteTxn("b", 2)})
 			if !errors.Is(err, c.want) || err == nil && (!got[0].succeeded || got[1].succeeded || got[1].rev != 7) {
 				t.Errorf("%+v, %v, want error %v", got, err, c.want)
 			}
 		})
+	}
+}
+
+func TestFlatBatch(t *testing.T) {
+	calls := []txn{deleteTxn("a", 1), deleteTxn("b", 2), deleteTxn("c", 3)}
+	calls[0].guards, calls[1].guards, calls[2].guards = []guard{{"g", 1}}, []guard{{"g", 1}}, []guard{{"g", 2}}
+	responses := []*pb.ResponseOp{{}, {}, {}}
+	var sent []int // comparisons in each request
+	var failure error
+	c := &combiner{commit: func(_ context.Context, all txn) (result, error) {
+		sent = append(sent, len(all.comparisons()))
+		return result{failure == nil, responses, 7}, failure
+	}}
+	if got, err := c.send(t.Context(), calls); err != nil || !slices.Equal(got[1].responses, responses[1:2]) {
+		t.Errorf("%+v, %v, want one response for each call", got, err)
+	}
+	failure = rpctypes.ErrTimeout
+	for range flatPause + 2 {
+		if _, err := c.send(t.Context(), calls); !errors.Is(err, failure) {
+			t.Errorf("%v, want the timeout", err)
+		}
+	}
+	if want := slices.Concat([]int{5, 5}, make([]int, flatPause), []int{5}); !slices.Equal(sent, want) {
+		t.Errorf("comparisons per request: %v, want %v", sent, want)
 	}
 }

@@ -90,7 +90,7 @@ func (b *Backend) guarded(t txn, sessions []*session) txn {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, s := range sessions {
-		t.conds = append(t.conds, modifiedAt(s.GuardKey, s.Guard))
+		t.guards = append(t.guards, guard{s.GuardKey, s.Guard})
 		t.otherwise = append(t.otherwise, clientv3.OpGet(s.GuardKey))
 	}
 	return t

@@ -22,9 +22,24 @@ const (
 // txn is a transaction.
 type txn struct {
 	conds           []clientv3.Cmp
+	guards          []guard // further conditions, which a batch needs only once
 	then, otherwise []clientv3.Op
 	// access needs the same permissions and quota as the transaction. It is never run.
 	access []clientv3.Op
+}
+
+// guard is the expected revision of a session's guard key.
+type guard struct {
+	key string
+	rev int64
+}
+
+func (t txn) comparisons() []clientv3.Cmp {
+	conds := slices.Clip(t.conds)
+	for _, g := range t.guards {
+		conds = append(conds, modifiedAt(g.key, g.rev))
+	}
+	return conds
 }
 
 // result is the outcome of a transaction, with a response for each operation.
@@ -75,7 +90,7 @@ func (b *Backend) commit(ctx context.Context, t txn) (_ result, err error) {
 	b.mu.Lock()
 	sent, before := time.Now(), b.revision
 	b.mu.Unlock()
-	resp, err := b.client.Txn(ctx).If(t.conds...).Then(t.then...).Else(t.otherwise...).Commit()
+	resp, err := b.client.Txn(ctx).If(t.comparisons()...).Then(t.then...).Else(t.otherwise...).Commit()
 	if err != nil {
 		return result{}, err
 	}
