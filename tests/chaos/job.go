@@ -27,8 +27,7 @@ const (
 	// self is this program, even after a rebuild has replaced its file.
 	self = "/proc/self/exe"
 
-	acquisitionsPerSecond = 10
-	connectTimeout        = 2 * time.Minute
+	connectTimeout = 2 * time.Minute
 )
 
 // job is one run, as the process in its namespace sees it.
@@ -79,15 +78,17 @@ func (r run) start(ctx context.Context, env *deploy.Env) (fault.Target, error) {
 	if err != nil {
 		return target, err
 	}
-	urls := target.URLs
+	// The rates, per second, keep a run near a tenth of a core.
+	urls, rate, probeRate := target.URLs, 7.0, 2.0
 	if r.Fault == fault.OneDown {
 		urls = urls[:1] // a client whose only node is down says nothing about availability
+		rate, probeRate = 3, 4
 	}
 	log.Printf("starting clients on %s", strings.Join(urls, " "))
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	target.Workload, err = verify.Start(ctx, verify.Config{
-		Store: r.Store, Seed: r.Seed, Clients: fault.Clients, TTL: deploy.TTL, Rate: acquisitionsPerSecond,
+		Store: r.Store, Seed: r.Seed, Clients: fault.Clients, TTL: deploy.TTL, Rate: rate, ProbeRate: probeRate,
 		URL: func(client int) string { return urls[client%len(urls)] },
 		Command: func(client int) *exec.Cmd {
 			cmd := exec.Command(self)

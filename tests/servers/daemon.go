@@ -13,7 +13,7 @@ import (
 	"syscall"
 )
 
-// launchTimeout allows for a JVM that starts on an overloaded machine.
+// launchTimeout allows for a JVM or initdb on an overloaded machine.
 const launchTimeout = 4 * startPatience
 
 // account is a user of the system.

@@ -162,7 +162,7 @@ func (p *Postgres) run(bin string, args ...string) error {
 }
 
 func runAs(who *account, dir, bin string, args ...string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), startPatience)
+	ctx, cancel := context.WithTimeout(context.Background(), launchTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, bin, args...)
 	cmd.Dir = dir
