@@ -83,7 +83,7 @@ chaos: servers ## check a store under faults (needs root); B=etcd,raft,…|all F
 
 .PHONY: chaos-smoke
 chaos-smoke: servers ## a minute of faults on four stores (needs root)
-	go run ./tests/chaos -b smoke -duration 45s
+	go run ./tests/chaos -b smoke -duration 40s
 
 .PHONY: chaos-check
 chaos-check: ## check a saved history again; HISTORY=FILE
