@@ -88,11 +88,9 @@ func (a *acquisition) attempt(first bool) error {
 	return a.poll(status)
 }
 
-// join adds the owner to the queue. The first attempt trusts the cache, in which
-// an unused key is free. A refusal is always based on a read.
+// join adds the owner to the queue. A refusal is always based on a read.
 func (a *acquisition) join(first bool) error {
-	q := a.s.cachedQueue(a.req.Key)
-	if first && (!q.hasParent || a.req.Enqueue && a.checkCompatible(q.nodes) == nil) {
+	if q, ok := a.assumedQueue(); first && ok {
 		return a.create(q)
 	}
 	if first { // otherwise an earlier attempt has brought the server up to date
@@ -116,6 +114,18 @@ func (a *acquisition) join(first bool) error {
 		return a.refuse(q.nodes, false)
 	}
 	return a.create(q)
+}
+
+// assumedQueue returns the cached queue, and whether to try a creation without a
+// read. A key that nobody else in the session uses is assumed to be free.
+func (a *acquisition) assumedQueue() (queue, bool) {
+	a.b.mu.Lock()
+	defer a.b.mu.Unlock()
+	k := a.s.keys[a.req.Key]
+	if !k.cached.hasParent {
+		return k.cached, k.tickets == 1
+	}
+	return k.cached, a.req.Enqueue && a.checkCompatible(k.cached.nodes) == nil
 }
 
 // checkCompatible refuses to queue behind an unknown format or another limit.
