@@ -57,12 +57,16 @@ func (a *app) backendURL() (text, source string, err error) {
 
 // store parses the selected store's URL without connecting.
 func (a *app) store() (*dlmurl.Store, error) {
-	if a.connectTimeout < minConnectTimeout || a.connectTimeout > maxConnectTimeout {
-		return nil, usageError("--connect-timeout is %v, must be between %v and %v", a.connectTimeout, minConnectTimeout, maxConnectTimeout)
-	}
 	text, source, err := a.backendURL()
 	if err != nil {
 		return nil, err
+	}
+	return a.parseStore(text, source)
+}
+
+func (a *app) parseStore(text, source string) (*dlmurl.Store, error) {
+	if a.connectTimeout < minConnectTimeout || a.connectTimeout > maxConnectTimeout {
+		return nil, usageError("--connect-timeout is %v, must be between %v and %v", a.connectTimeout, minConnectTimeout, maxConnectTimeout)
 	}
 	store, err := dlmurl.Parse(text, a.LookupEnv)
 	if errors.Is(err, dlmurl.ErrFile) {

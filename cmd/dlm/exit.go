@@ -11,17 +11,20 @@ import (
 // The exit codes of dlm itself. They are those of sysexits.h where it has one;
 // 79 is the first that it leaves free.
 const (
-	exitNothing     = 1   // nothing was there to be done
-	exitUsage       = 64  // EX_USAGE
-	exitStore       = 69  // EX_UNAVAILABLE
-	exitInternal    = 70  // EX_SOFTWARE
-	exitNotAcquired = 75  // EX_TEMPFAIL
-	exitUnfit       = 78  // EX_CONFIG: the store's settings
-	exitLost        = 79  // the lock, not the command
-	exitMaxHold     = 124 // as timeout(1) does
-	exitCannotRun   = 126 // as shells do
-	exitNotFound    = 127 // as shells do
-	exitSignal      = 128 // plus the signal's number
+	exitNothing      = 1   // nothing was there to be done
+	exitUsage        = 64  // EX_USAGE
+	exitStore        = 69  // EX_UNAVAILABLE
+	exitInternal     = 70  // EX_SOFTWARE
+	exitCannotWrite  = 73  // EX_CANTCREAT
+	exitNotAcquired  = 75  // EX_TEMPFAIL
+	exitUnfit        = 78  // EX_CONFIG: the store's settings
+	exitLost         = 79  // the lock, not the command
+	exitViolation    = 80  // found by verify
+	exitInconclusive = 81  // a check of verify did not complete
+	exitMaxHold      = 124 // as timeout(1) does
+	exitCannotRun    = 126 // as shells do
+	exitNotFound     = 127 // as shells do
+	exitSignal       = 128 // plus the signal's number
 )
 
 const exitHelp = `dlm run exits with its command's code. dlm's own codes are:
@@ -29,9 +32,12 @@ const exitHelp = `dlm run exits with its command's code. dlm's own codes are:
   64     invalid arguments, URL or environment variable
   69     the store is unreachable or unusable
   70     internal error
+  73     verify cannot write its output
   75     the lock is held (-E selects another code)
   78     doctor found a critical problem
   79     the lock was lost; a running command was stopped
+  80     verify found a violation
+  81     verify could not complete every check
   124    the command was stopped by --max-hold
   126    the command cannot be executed
   127    the command was not found

@@ -8,9 +8,11 @@ import (
 	"os"
 
 	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
+	"github.com/go-dlm/dlm/internal/verify"
 )
 
 func main() {
 	supervise.Init()
+	verify.ServeIfClient(verify.OpenURL)
 	os.Exit(NewMain().Run(context.Background(), os.Args[1:]))
 }

@@ -84,7 +84,7 @@ func (a *agent) connect(ctx context.Context, open Opener) error {
 		if a.Starts == 1 && errors.Is(err, dlm.ErrInvalid) {
 			return errors.New(a.describe(err))
 		}
-		a.emit(Event{At: a.now(), Type: eventConnect, Text: a.describe(err)})
+		a.emit(Event{At: a.now(), Type: eventConnect, Text: a.secrets.Replace(err.Error())})
 	}
 	return nil
 }

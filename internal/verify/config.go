@@ -11,6 +11,7 @@ import (
 
 // Defaults of [Config].
 const (
+	DefaultPrefix  = "dlm-verify/"
 	DefaultClients = 3
 	DefaultTTL     = 10 * time.Second
 	DefaultRate    = 15
@@ -20,9 +21,6 @@ const (
 	defaultProbeRate     = 5
 	defaultProbeDeadline = 5 * time.Second
 )
-
-// KeyPrefix begins every key of the workload. A random name for the run follows it.
-const KeyPrefix = "dlm-verify/"
 
 // Config describes a run. A zero field means its default.
 type Config struct {
@@ -36,6 +34,8 @@ type Config struct {
 	// Open, if set, makes the clients goroutines. They cannot be killed or paused.
 	Open Opener
 
+	// Prefix begins every key. A random name for the run follows it.
+	Prefix  string
 	Clients int
 	// Seed fixes each client's choices, but not their interleaving.
 	Seed uint64
@@ -61,7 +61,7 @@ func (c *Config) header() (Header, error) {
 		Format:        historyFormat,
 		Store:         c.Store,
 		Started:       time.Now().UTC(),
-		Prefix:        KeyPrefix + strings.ToLower(rand.Text()[:10]) + "/",
+		Prefix:        cmp.Or(c.Prefix, DefaultPrefix) + strings.ToLower(rand.Text()[:10]) + "/",
 		Seed:          c.Seed,
 		Clients:       cmp.Or(c.Clients, DefaultClients),
 		TTL:           cmp.Or(c.TTL, DefaultTTL),

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"slices"
 	"time"
 )
@@ -116,6 +117,15 @@ func (h History) Write(w io.Writer) error {
 		}
 	}
 	return buffered.Flush()
+}
+
+// SaveTemp writes the history to a new temporary file and returns its path.
+func (h History) SaveTemp() (string, error) {
+	f, err := os.CreateTemp("", "dlm-history-*.jsonl")
+	if err != nil {
+		return "", err
+	}
+	return f.Name(), errors.Join(h.Write(f), f.Close())
 }
 
 // ReadHistory decodes the output of [History.Write].

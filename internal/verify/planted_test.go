@@ -3,7 +3,6 @@ package verify
 import (
 	"context"
 	"errors"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -119,16 +118,10 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func textOf(r *Result) string {
-	var b strings.Builder
-	_ = r.WriteText(&b)
-	return b.String()
-}
-
 func TestCorrectBackendPasses(t *testing.T) {
 	r := simulate(t, func(l *link) driver.Backend { return l })
 	if r.Verdict != Pass || r.LostEarly > 0 || min(r.Lost, r.UnknownOutcomes, r.RejectedWrites) == 0 {
-		t.Errorf("want a pass with expired locks, unknown outcomes and rejected writes:\n%s", textOf(r))
+		t.Errorf("want a pass with expired locks, unknown outcomes and rejected writes:\n%s", r)
 	}
 	if limit := (DefaultRate + defaultProbeRate) * r.Duration.Seconds(); float64(len(r.timeline.calls)) > limit {
 		t.Errorf("%d calls, want at most %.0f", len(r.timeline.calls), limit)
@@ -159,7 +152,7 @@ func TestPlantedBugsAreCaught(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			r := simulate(t, tc.plant)
 			if r.Verdict != Fail || r.Status(tc.check) != Fail || r.Status(CheckLinearizable) != Fail {
-				t.Errorf("want %s and linearizability to fail:\n%s", tc.check, textOf(r))
+				t.Errorf("want %s and linearizability to fail:\n%s", tc.check, r)
 			}
 		})
 	}
@@ -269,6 +262,32 @@ func (b *wrongWakeUp) Listen(ctx context.Context, manager string, handle func(dr
 		if other := b.latest.Swap(nil); other != nil && e.Kind == driver.EventGrant && other.Lease.Key != e.Lease.Key {
 			other.Lease.Token = e.Lease.Token
 			handle(*other)
+		}
+	})
+}
+
+// leakedProbe never frees a probe's key until its session ends.
+type leakedProbe struct{ Client }
+
+func (c leakedProbe) Acquire(ctx context.Context, req Request) (Lock, error) {
+	lock, err := c.Client.Acquire(ctx, req)
+	if leaked, ok := lock.(managerLock); ok && req.Kind == KindProbe {
+		leaked.release = func(context.Context) error { return nil }
+		return leaked, nil
+	}
+	return lock, err
+}
+
+func TestLeftoversAreFoundBeforeClientsClose(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := memlock.NewStore()
+		run, err := Start(t.Context(), Config{Open: func(context.Context, Target) (Client, error) {
+			m, err := memlock.NewLockManager(store, nil, nil)
+			return leakedProbe{managerClient{m}}, err
+		}})
+		must(t, err)
+		if r := Check(run.Finish(t.Context())); r.Status(CheckLeftovers) != Fail {
+			t.Errorf("want leftovers:\n%v", r)
 		}
 	})
 }

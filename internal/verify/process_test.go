@@ -48,15 +48,15 @@ func TestClientProcessesSurviveSignals(t *testing.T) {
 	history := run.Finish(t.Context())
 	r := Check(history)
 	if r.Verdict != Pass || r.Faults != 3 || len(r.timeline.events(eventExit)) != 5 {
-		t.Errorf("want a pass with 3 faults and 5 exits:\n%s", textOf(r))
+		t.Errorf("want a pass with 3 faults and 5 exits:\n%s", r)
 	}
 
 	var saved bytes.Buffer
 	must(t, history.Write(&saved))
 	history, err = ReadHistory(&saved)
 	must(t, err)
-	if again := textOf(Check(history)); again != textOf(r) {
-		t.Errorf("the saved history gives\n%s\nwant\n%s", again, textOf(r))
+	if again := Check(history); again.String() != r.String() {
+		t.Errorf("the saved history gives\n%s\nwant\n%s", again, r)
 	}
 }
 

@@ -7,8 +7,8 @@ import (
 
 // Progress counts what has happened so far.
 type Progress struct {
-	// Acquired counts grants, including those of probes.
-	Acquired int
+	// Acquired counts grants, and Contended those that are not probes.
+	Acquired, Contended int
 	// Errors counts calls that failed or have an unknown outcome.
 	Errors int
 }
@@ -32,6 +32,9 @@ func (r *recorder) record(e Event) {
 		r.highest[e.Key] = e.Token
 	case e.Type == eventGrant:
 		r.progress.Acquired++
+		if e.Kind != KindProbe {
+			r.progress.Contended++
+		}
 	case e.Outcome == outcomeError || e.Outcome == outcomeUnknown:
 		r.progress.Errors++
 	}

@@ -32,6 +32,11 @@ func (r *Result) figures() []figure {
 
 // WriteText writes the checks, the figures and the verdict for a terminal.
 func (r *Result) WriteText(w io.Writer) error {
+	_, err := io.WriteString(w, r.String())
+	return err
+}
+
+func (r *Result) String() string {
 	var b strings.Builder
 	for _, c := range r.Checks {
 		fmt.Fprintf(&b, "%-18s%s\n", c.Name, c.Status)
@@ -47,8 +52,7 @@ func (r *Result) WriteText(w io.Writer) error {
 		fmt.Fprintf(&b, "%-18s%s\n", f.Name, f.Value)
 	}
 	fmt.Fprintf(&b, "\n%s: %s\n", strings.ToUpper(string(r.Verdict)), singleLine(r.Store))
-	_, err := io.WriteString(w, b.String())
-	return err
+	return b.String()
 }
 
 // singleLine replaces control characters, which a server or a saved history could supply.
