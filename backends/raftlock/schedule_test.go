@@ -9,8 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-dlm/dlm/internal/chaostest"
 	"github.com/go-dlm/dlm/internal/longtest"
+	"github.com/go-dlm/dlm/internal/verify"
+	"github.com/go-dlm/dlm/internal/verify/verifytest"
 )
 
 // The seed fixes the faults, but not the scheduling inside the Raft library. So
@@ -20,7 +21,6 @@ func TestLibrarySchedules(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			withCluster(t, func(t *testing.T, c *testCluster) {
 				s := &schedule{testCluster: c, rnd: rand.New(rand.NewPCG(seed, 2))}
-				defer s.history.SaveIfFailed(t)
 				s.run(t)
 			})
 		})
@@ -29,53 +29,59 @@ func TestLibrarySchedules(t *testing.T) {
 
 type schedule struct {
 	*testCluster
-	rnd     *rand.Rand
-	history chaostest.History
-	clients sync.WaitGroup
-	ctx     context.Context // of the clients
+	rnd      *rand.Rand
+	workload *verify.Run
+	ledger   verifytest.Ledger
+	clients  sync.WaitGroup
+	ctx      context.Context // of the ledger's clients
 }
 
 func (s *schedule) run(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	s.ctx = ctx
+	s.workload = verifytest.Start(t, verify.Config{
+		Store: "raft", Open: s.open, Clients: s.size, Seed: s.rnd.Uint64(), TTL: 2 * time.Second, Rate: 8, ProbeRate: 2,
+	})
+	defer s.workload.Close()
 	for i := range s.size {
-		s.startClients(s.node(i))
+		s.startLedger(s.node(i))
 	}
 	for range 4 {
 		time.Sleep(s.upTo(time.Second))
-		s.injectFault()
+		end := s.injectFault()
 		s.heal()
+		end()
 	}
 	s.waitAllReady()
 	s.awaitProgress(t)
 	stop()
 	s.clients.Wait()
 	s.waitAllReady()
-	must(t, s.history.Verify(t.Context(), s.backend(0)))
+	verifytest.Finish(t, s.workload)
+	must(t, s.ledger.Verify(t.Context(), s.backend(0)))
 	s.awaitEqualStates(t)
 }
 
 func (s *schedule) upTo(d time.Duration) time.Duration { return time.Duration(s.rnd.Int64N(int64(d))) }
 
-// startClients runs clients that end with their node.
-func (s *schedule) startClients(n *Node) {
+func (s *schedule) open(_ context.Context, target verify.Target) (verify.Client, error) {
+	b, err := New(s.node(target.Index), &Options{LivenessWindow: 4 * time.Second})
+	if err != nil {
+		return nil, err
+	}
+	return verifytest.MixTTLs(b)
+}
+
+// startLedger runs a client that ends with its node.
+func (s *schedule) startLedger(n *Node) {
 	ctx, stop := context.WithCancel(s.ctx)
 	context.AfterFunc(n.ctx, stop)
 	b := backendOn(s.tb, n)
-	s.clients.Go(func() { s.history.Accumulate(ctx, b, 700*time.Millisecond) })
-	for _, key := range []string{"a", "b"} {
-		m, err := NewLockManager(n, nil, &Options{LivenessWindow: 4 * time.Second})
-		must(s.tb, err)
-		ttl, hold := time.Second+s.upTo(3*time.Second), 50*time.Millisecond+s.upTo(3*time.Second)>>s.rnd.IntN(5)
-		s.clients.Go(func() {
-			defer m.Close(ctx)
-			s.history.Contend(ctx, m, key, ttl, func() time.Duration { return hold })
-		})
-	}
+	s.clients.Go(func() { s.ledger.Accumulate(ctx, b, 700*time.Millisecond) })
 }
 
-func (s *schedule) injectFault() {
+func (s *schedule) injectFault() (end func()) {
 	victim := s.rnd.IntN(s.size)
 	if s.rnd.IntN(2) == 0 {
 		victim, _, _ = s.roles()
@@ -104,21 +110,23 @@ func (s *schedule) injectFault() {
 		}},
 	}
 	fault := faults[s.rnd.IntN(len(faults))]
-	s.history.Note("%s: n%d (n%d) for %v", fault.name, victim, other, length)
+	end = s.workload.Fault(fmt.Sprintf("%s: n%d (n%d)", fault.name, victim, other))
 	fault.inject()
 	time.Sleep(length)
 	for i := range s.size {
 		if must(s.tb, s.node(i).Err()); s.node(i).ctx.Err() != nil {
-			s.startClients(s.start(i))
+			s.startLedger(s.start(i))
+			must(s.tb, s.workload.Terminate(i))
+			must(s.tb, s.workload.Restart(i))
 		}
 	}
+	return end
 }
 
 func (s *schedule) awaitProgress(t *testing.T) {
-	holds, grants := s.history.Progress()
+	holds, grants := s.workload.Progress().Contended, s.ledger.Len()
 	eventually(t, "clients make progress", func() bool {
-		h, g := s.history.Progress()
-		return h > holds && g > grants
+		return s.workload.Progress().Contended > holds && s.ledger.Len() > grants
 	})
 }
 

@@ -75,3 +75,17 @@ func acquireFreeKey(m *dlm.Manager, timeout time.Duration) (granted time.Time, e
 	}
 	return granted, err
 }
+
+func newManager(t *testing.T, nodes ...*servers.DLM) *dlm.Manager {
+	t.Helper()
+	m, err := dlm.NewManager(connect(t, nodes...), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
+		defer cancel()
+		_ = m.Close(ctx) // the cluster may be gone
+	})
+	return m
+}

@@ -9,15 +9,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-dlm/dlm/internal/chaostest"
+	"github.com/go-dlm/dlm/backends/remotelock"
 	"github.com/go-dlm/dlm/internal/longtest"
+	"github.com/go-dlm/dlm/internal/verify"
+	"github.com/go-dlm/dlm/internal/verify/verifytest"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
-const (
-	clientCount = 50
-	keyCount    = 10
-)
+const clientCount = 6 // of ten workers each
 
 var faults = []struct {
 	name           string
@@ -30,9 +29,10 @@ var faults = []struct {
 }
 
 type chaos struct {
-	t       *testing.T
-	nodes   []*servers.DLM
-	history chaostest.History
+	t      *testing.T
+	nodes  []*servers.DLM
+	run    *verify.Run
+	ledger verifytest.Ledger
 }
 
 // Each round applies every fault once, then kills all nodes. The first round
@@ -40,8 +40,8 @@ type chaos struct {
 func TestChaos(t *testing.T) {
 	t.Parallel()
 	c := &chaos{t: t, nodes: servers.StartDLMCluster(t, 3, servers.DLMConfig{Program: program, Partitions: true})}
-	defer c.history.SaveIfFailed(t)
-	stop := c.startClients()
+	c.run = verifytest.Start(t, verify.Config{Store: "raft", Open: c.open, Clients: clientCount, Seed: rand.Uint64(), TTL: time.Second, Rate: 500})
+	stop := c.startLedger()
 	defer stop()
 	c.awaitProgress()
 	start, rounds := time.Now(), 0
@@ -51,46 +51,44 @@ func TestChaos(t *testing.T) {
 			if rounds > 0 {
 				victim, outage = (victim+rand.N(4))%3, rand.N(5*time.Second)
 			}
-			c.history.Note("%s of n%d", fault.name, victim)
+			end := c.run.Fault(fmt.Sprintf("%s of n%d", fault.name, victim))
 			fault.inject(c.nodes[victim])
 			servers.DLMLeader(t, slices.Concat(c.nodes[:victim], c.nodes[victim+1:]))
 			c.awaitProgress()
 			time.Sleep(outage)
 			fault.repair(c.nodes[victim])
 			c.nodes[victim].WaitReady()
+			end()
 		}
 		c.crashAll()
 	}
 	stop()
-	if err := c.history.Verify(t.Context(), connect(t, c.nodes...)); err != nil {
+	verifytest.Finish(t, c.run)
+	if err := c.ledger.Verify(t.Context(), connect(t, c.nodes...)); err != nil {
 		t.Error(err)
 	}
-	holds, kept := c.history.Progress()
-	t.Logf("%d faults in %v: %d holds, %d long-lived grants", rounds*(len(faults)+1), time.Since(start).Round(time.Second), holds, kept)
+	t.Logf("%d long-lived grants", c.ledger.Len())
 }
 
-// startClients pins some clients to one node, so that a deposed leader keeps
-// getting calls. Some holds outlast their TTL and need renewals.
-func (c *chaos) startClients() (stop func()) {
+// open pins some clients to one node, so that a deposed leader keeps getting calls.
+func (c *chaos) open(ctx context.Context, target verify.Target) (verify.Client, error) {
+	endpoints := slices.Concat(c.nodes[target.Index%3:], c.nodes[:target.Index%3])
+	if target.Index < len(c.nodes) {
+		endpoints = endpoints[:1]
+	}
+	b, err := remotelock.New(ctx, servers.DLMAddrs(endpoints), nil)
+	if err != nil {
+		return nil, err
+	}
+	return verifytest.MixTTLs(b)
+}
+
+func (c *chaos) startLedger() (stop func()) {
 	ctx, cancel := context.WithCancel(c.t.Context())
 	var clients sync.WaitGroup
-	for i := range clientCount {
-		endpoints := slices.Concat(c.nodes[i%3:], c.nodes[:i%3])
-		if i < 2*keyCount {
-			endpoints = endpoints[:1]
-		}
-		m, key, ttl := newManager(c.t, endpoints...), i%keyCount, time.Duration(1+i%4)*time.Second
-		longest := 20 * time.Millisecond
-		if key < 3 {
-			longest = 2 * time.Second
-		}
-		clients.Go(func() {
-			c.history.Contend(ctx, m, fmt.Sprint("key", key), ttl, func() time.Duration { return rand.N(longest) })
-		})
-	}
 	for _, node := range c.nodes {
 		b := connect(c.t, node)
-		clients.Go(func() { c.history.Accumulate(ctx, b, 10*time.Millisecond) })
+		clients.Go(func() { c.ledger.Accumulate(ctx, b, 10*time.Millisecond) })
 	}
 	return func() {
 		cancel()
@@ -99,7 +97,7 @@ func (c *chaos) startClients() (stop func()) {
 }
 
 func (c *chaos) crashAll() {
-	c.history.Note("SIGKILL of all nodes")
+	end := c.run.Fault("SIGKILL of all nodes")
 	var kills sync.WaitGroup
 	for _, node := range c.nodes {
 		kills.Go(node.Kill)
@@ -110,15 +108,15 @@ func (c *chaos) crashAll() {
 	c.nodes[order[0]].Start()
 	c.nodes[order[1]].Restart()
 	c.nodes[order[2]].Restart()
+	end()
 	c.awaitProgress()
 }
 
 // awaitProgress waits for more holds than can have been in progress at the call.
 func (c *chaos) awaitProgress() {
 	c.t.Helper()
-	holds, kept := c.history.Progress()
+	holds, kept := c.run.Progress().Contended, c.ledger.Len()
 	servers.Until(c.t, "clients make progress", func() bool {
-		h, k := c.history.Progress()
-		return h > holds+2*keyCount && k > kept+len(c.nodes)
+		return c.run.Progress().Contended > holds+20 && c.ledger.Len() > kept+len(c.nodes)
 	})
 }

@@ -2,13 +2,11 @@
 package raftlock_test
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"testing"
 	"time"
 
-	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/remotelock"
 	"github.com/go-dlm/dlm/tests/servers"
 )
@@ -39,20 +37,6 @@ func connect(t *testing.T, nodes ...*servers.DLM) *remotelock.Backend {
 	}
 	t.Cleanup(func() { b.Close() })
 	return b
-}
-
-func newManager(t *testing.T, nodes ...*servers.DLM) *dlm.Manager {
-	t.Helper()
-	m, err := dlm.NewManager(connect(t, nodes...), nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
-		defer cancel()
-		_ = m.Close(ctx) // the cluster may be gone
-	})
-	return m
 }
 
 // chaosDuration returns DLM_TEST_CHAOS, or the fallback.
