@@ -43,6 +43,7 @@ func lostFrom(index int, h History) History {
 func TestSafetyChecks(t *testing.T) {
 	first := held("a", KindLock, 5, 1, 2, 10)
 	killed, paused := first[:2], lostFrom(2, held("a", KindLock, 5, 1, 2, 90))
+	dropped := History{{At: 5, Type: eventEnd, Client: "a", ID: 1, Until: 22, Outcome: outcomeDropped}}
 	renewal := History{{At: 15, Type: eventValid, Client: "a", ID: 1, Until: 35}}
 	permits := slices.Concat(held("a", KindPermit, 6, 1, 2, 10), held("b", KindPermit, 5, 1, 3, 10))
 	reader := held("a", KindRead, 5, 1, 2, 10)
@@ -62,6 +63,7 @@ func TestSafetyChecks(t *testing.T) {
 		{"session ends with the process", historyOf(Features{Tokens: true, Sessions: true}, killed, held("b", KindLock, 6, 1, 3, 9)), "pass pass pass"},
 		{"paused past the deadline", historyOf(withTokens, paused, held("b", KindLock, 6, 1, 23, 30)), "pass pass pass"},
 		{"paused and replaced early", historyOf(withTokens, paused, held("b", KindLock, 6, 1, 21, 30)), "fail pass fail"},
+		{"dropped, notified and replaced early", historyOf(withTokens, killed, dropped, held("b", KindLock, 6, 1, 6, 9)), "fail pass fail"},
 		{"grant expired on arrival", historyOf(withTokens, first, lostFrom(1, held("b", KindLock, 4, 1, 5, 5))), "pass pass pass"},
 		{"expired grant made during a hold", historyOf(withTokens, first, lostFrom(1, held("b", KindLock, 6, 3, 5, 5))), "pass pass fail"},
 		{"permits in any order", historyOf(withTokens, permits), "pass pass pass"},

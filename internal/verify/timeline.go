@@ -47,9 +47,12 @@ func (a *acquisition) apply(e *Event) {
 		a.validTo, a.deadline = e.At, e.Until
 	case eventEnd:
 		a.ended, a.loss = true, e.Outcome
-		if e.Outcome == outcomeOK {
+		switch {
+		case e.Outcome == outcomeOK:
 			a.validTo = e.At
-		} else { // a paused holder notices the loss long after its deadline
+		case e.Outcome == outcomeDropped && a.used: // an early signal does not withdraw the promised deadline
+			a.validTo = max(a.validTo, e.Until)
+		default: // a paused holder notices the loss long after its deadline
 			a.validTo = max(a.validTo, min(e.At, e.Until))
 		}
 	}

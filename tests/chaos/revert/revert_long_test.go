@@ -21,7 +21,7 @@ import (
 
 const (
 	buggyCommit = "5bd436e"
-	exposure    = 20 * time.Second
+	exposure    = 30 * time.Second
 )
 
 func TestRevertedFixes(t *testing.T) {
@@ -57,7 +57,7 @@ func start(t *testing.T, client string, ttl time.Duration, urls ...string) *veri
 // The proxy renumbers watches, so a release was taken for that of another key.
 func etcdProxy(t *testing.T, client string) *verify.Run {
 	url := "etcd://" + servers.StartEtcdProxy(t, servers.StartEtcd(t, nil).Addr()).Addr()
-	run := start(t, client, verify.DefaultTTL, url, url, url)
+	run := start(t, client, verify.DefaultTTL, url, url, url, url, url)
 	time.Sleep(exposure)
 	return run
 }
@@ -90,7 +90,7 @@ func loseConsulNode(t *testing.T, client string, survivor, victim *servers.Consu
 	servers.Until(t, "the node leaves the catalog", func() bool {
 		return !strings.Contains(survivor.Ask("GET", "/v1/catalog/nodes?stale", ""), victim.Node())
 	})
-	time.Sleep(exposure / 2)
+	time.Sleep(exposure / 3)
 	victim.Restart()
 	return run
 }
