@@ -25,7 +25,7 @@ func (e *entry) writeTicket(ctx context.Context, s *session, t ticket, ops ...ap
 	out, err := e.send(ctx, w)
 	if storeerr.HadNoEffect(err) || out.conflict != "" {
 		e.b.mu.Lock()
-		e.member.Attach(e.member.Session())
+		e.member.CancelMove(s)
 		e.b.mu.Unlock()
 		switch {
 		case strings.Contains(out.conflict, lockDelayed):

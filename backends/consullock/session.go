@@ -49,7 +49,7 @@ func leaseAge(s *session, start time.Time, ttl time.Duration) time.Duration {
 	// Package dlm also subtracts a hundredth of the whole TTL for clock drift. The part
 	// beyond the limit is never timed, so its share is discounted. Otherwise a TTL of a
 	// hundred times the limit would leave no lease at all.
-	return max(ttl-min(s.TTL-s.Age(start), limit), 0) - max(ttl-limit, 0)/100
+	return max(ttl-min(s.Remaining(start), limit), 0) - max(ttl-limit, 0)/100
 }
 
 func (b *Backend) newPool() *sessionpool.Pool[sessionData, *entry] {

@@ -64,5 +64,5 @@ func (e *entry) outlasts(other *session) bool {
 	e.b.mu.Lock()
 	defer e.b.mu.Unlock()
 	s, now := e.member.Session(), time.Now()
-	return s != nil && s.TTL-s.Age(now) > other.TTL-other.Age(now)
+	return s != nil && s.Remaining(now) > other.Remaining(now)
 }
