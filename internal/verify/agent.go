@@ -146,8 +146,12 @@ func (a *agent) describe(err error) string {
 // sleep reports whether ctx is still live after d.
 func sleep(ctx context.Context, d time.Duration) bool {
 	select {
-	case <-time.After(d):
+	case <-after(d):
 	case <-ctx.Done():
 	}
 	return ctx.Err() == nil
 }
+
+// after is time.After with a timer that has not expired yet. In Go 1.26, the race
+// detector can crash if two goroutines in a synctest bubble select on expired timers.
+func after(d time.Duration) <-chan time.Time { return time.After(max(d, time.Nanosecond)) }

@@ -62,7 +62,7 @@ func (h *holder) use(ctx context.Context, d time.Duration) {
 	for end := time.Now().Add(d); ; {
 		due := time.Now().Add(min(writeInterval, time.Until(end)))
 		select {
-		case <-time.After(time.Until(due)):
+		case <-after(time.Until(due)):
 		case <-h.lock.Context().Done():
 		case <-ctx.Done():
 		}

@@ -81,7 +81,7 @@ func (p *page) drawTicks() {
 	for i, factors := 0, []time.Duration{5, 2, 3, 2}; p.Duration/step > 15; i++ {
 		step *= factors[i%len(factors)]
 	}
-	for i := range p.Duration/step + 1 {
+	for i := range (p.Duration-step/2)/step + 1 { // leaves room for the last label
 		p.Ticks = append(p.Ticks, shape{X: p.percent(i * step), Text: (i * step).String()})
 	}
 }
