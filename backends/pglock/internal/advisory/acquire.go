@@ -47,7 +47,7 @@ func (b *Backend) Acquire(ctx context.Context, req driver.Request) (driver.Lease
 	if err != nil {
 		return driver.Lease{}, err
 	}
-	leave, err := b.acquires.Take(ctx, req.Key)
+	leave, err := s.admit(ctx, req)
 	if err != nil {
 		return driver.Lease{}, err
 	}
@@ -57,6 +57,27 @@ func (b *Backend) Acquire(ctx context.Context, req driver.Request) (driver.Lease
 		return driver.Lease{}, err
 	}
 	return s.lease(grant, req.TTL, start), nil
+}
+
+// admit queues behind the other acquires of the key. A holder or a woken waiter skips
+// that queue, so that thousands of polling waiters do not delay each handover.
+func (s *session) admit(ctx context.Context, req driver.Request) (leave func(), err error) {
+	waitCtx, interrupt := context.WithCancel(ctx)
+	defer interrupt()
+	number := s.b.cfg.Number(req.Key)
+	s.b.mu.Lock()
+	if k := s.keys[number]; k != nil {
+		if own := k.entryOf(req.Owner); own != nil {
+			if own.interrupt = interrupt; own.granted || own.woken {
+				interrupt()
+			}
+		}
+	}
+	s.b.mu.Unlock()
+	if leave, err = s.b.acquires.Take(waitCtx, req.Key); err != nil && ctx.Err() == nil {
+		return func() {}, nil
+	}
+	return leave, err
 }
 
 func (s *session) acquire(k *keyState, req driver.Request) (*entry, error) {
@@ -94,7 +115,7 @@ func (s *session) plan(call *acquireCall) (*entry, error) {
 			own.adoptLocked()
 			return own, nil
 		}
-		call.ticket = own.id
+		call.ticket, own.woken = own.id, false
 	}
 	switch holder := call.key.anyHolder(); {
 	case holder == nil:

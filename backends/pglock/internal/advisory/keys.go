@@ -31,6 +31,9 @@ type entry struct {
 	// Guarded by Backend.mu.
 	manager string
 	orphan  *time.Timer // revokes a grant that no caller has received
+	// woken marks a ticket that may be granted now. interrupt, if set, ends its wait in admit.
+	woken     bool
+	interrupt context.CancelFunc
 }
 
 func (k *keyState) entryOf(owner string) *entry { return cmp.Or(k.holders[owner], k.waiters[owner]) }
@@ -40,6 +43,13 @@ func (e *entry) adoptLocked() {
 	if e.orphan != nil {
 		e.orphan.Stop()
 		e.orphan = nil
+	}
+}
+
+func (e *entry) wakeLocked() {
+	e.woken = true
+	if e.interrupt != nil {
+		e.interrupt()
 	}
 }
 
@@ -70,6 +80,7 @@ func (s *session) remove(e *entry) {
 func (s *session) removeLocked(e *entry) {
 	if e != nil && s.entries[e.id] == e {
 		e.adoptLocked()
+		e.wakeLocked()
 		delete(s.entries, e.id)
 		delete(e.key.holders, e.req.Owner)
 		delete(e.key.waiters, e.req.Owner)

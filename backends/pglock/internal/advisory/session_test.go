@@ -99,6 +99,38 @@ func TestWithdrawalsOvertakeAcquires(t *testing.T) {
 	})
 }
 
+// A waiter that is woken during its poll overtakes the other queued acquires.
+func TestWokenWaiterGoesFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPeer(t)
+		b := p.backend()
+		_, err := b.session.inTurn(t.Context(), "k", func(k *keyState, _ func()) (*entry, error) {
+			return nil, b.session.add(&entry{key: k, req: exclusive("k", "head"), id: 5})
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		granted := make(chan string, 1)
+		for _, owner := range []string{"running", "queued", "head"} {
+			go func() {
+				if _, err := b.Acquire(t.Context(), exclusive("k", owner)); err == nil {
+					granted <- owner
+				}
+			}()
+			synctest.Wait()
+		}
+		b.session.onNotification("w 5")
+		synctest.Wait()
+		for _, row := range []string{"2,0,,0,0,f", "1,7,,0,0,f"} {
+			p.takes(1)
+			p.says(&pgproto3.DataRow{Values: pgsql.Split(row, ",").Row}, &pgproto3.ReadyForQuery{})
+		}
+		if owner := within(t, granted); owner != "head" {
+			t.Errorf("the second request was that of %q", owner)
+		}
+	})
+}
+
 // An orphan is kept if its caller adopts it while the revocation waits for the turn.
 func TestOrphanIsAdoptedInTime(t *testing.T) {
 	for _, adopted := range []bool{false, true} {

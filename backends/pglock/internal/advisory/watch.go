@@ -26,6 +26,7 @@ func (s *session) onNotification(payload string) {
 	switch e := s.entries[id]; {
 	case e == nil:
 	case kind == "w" && !e.granted:
+		e.wakeLocked()
 		s.b.hub.Send(e.manager, events.Wake(e.key.name, e.req.Owner))
 	case kind == "f" && e.granted:
 		s.b.tasks.Go(func() { s.revoke(e, true) })
