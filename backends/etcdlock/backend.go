@@ -36,15 +36,16 @@ type Backend struct {
 	proxied   atomic.Pointer[bool]   // whether the endpoints are gRPC proxies, once known
 	pageDepth atomic.Int64           // a hint for scan; results do not depend on it
 
-	mu        sync.Mutex
-	sessions  *sessionpool.Pool[leaseState, *entry]
-	entries   map[entryID]*entry
-	slots     map[string]*slots // by lock key
-	dropping  map[ownedName]int // dropped entries that may still delete a ticket
-	purgedAt  int64             // revision of the latest such deletion
-	revision  int64             // the highest in any transaction or watch response
-	listeners map[string]*listener
-	missed    map[string][]driver.Event // losses that await a manager's next Listen
+	mu         sync.Mutex
+	sessions   *sessionpool.Pool[leaseState, *entry]
+	lostLeases []clientv3.LeaseID // the latest that ended with tickets
+	entries    map[entryID]*entry
+	slots      map[string]*slots // by lock key
+	dropping   map[ownedName]int // dropped entries that may still delete a ticket
+	purgedAt   int64             // revision of the latest such deletion
+	revision   int64             // the highest in any transaction or watch response
+	listeners  map[string]*listener
+	missed     map[string][]driver.Event // losses that await a manager's next Listen
 }
 
 var (

@@ -1,6 +1,7 @@
 package etcdlock
 
 import (
+	"slices"
 	"strconv"
 	"time"
 
@@ -96,6 +97,10 @@ func (b *Backend) adopt(t ticket, readAt int64) *entry {
 		e = b.add(&entry{entryID: id, Kind: t.Kind, name: t.name, slot: noSlot, made: t.made})
 	}
 	b.observe(e, t.rev, t.mod, t.lease)
+	if e.mod == t.mod && slices.Contains(b.lostLeases, t.lease) {
+		b.discard(e) // its loss has been reported, which is final
+		return nil
+	}
 	return e
 }
 

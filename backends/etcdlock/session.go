@@ -2,6 +2,7 @@ package etcdlock
 
 import (
 	"context"
+	"slices"
 	"strconv"
 	"time"
 
@@ -46,8 +47,19 @@ func (b *Backend) newSessionPool() *sessionpool.Pool[leaseState, *entry] {
 				l.watchSession(s)
 			}
 		},
-		Lost: func(e *entry) { b.lose(e, driver.ReasonSession) },
+		Lost: b.sessionLost,
 	})
+}
+
+const maxLostLeases = 256
+
+// sessionLost reports a ticket as lost. etcd may delete it only some time after
+// its lease has expired, so the lease is remembered. The mutex is held.
+func (b *Backend) sessionLost(e *entry) {
+	if s := e.lease.Session(); s != nil && s.Ended() && !slices.Contains(b.lostLeases, s.Data.id) {
+		b.lostLeases = append(b.lostLeases[max(len(b.lostLeases)+1-maxLostLeases, 0):], s.Data.id)
+	}
+	b.lose(e, driver.ReasonSession)
 }
 
 // createSession hedges both steps. A surplus lease has no keys and expires, and a

@@ -2,6 +2,8 @@ package etcdlock_test
 
 import (
 	"context"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -36,4 +38,28 @@ func TestMoveToRevokedLease(t *testing.T) {
 	if got, err := r.extend(b, lease, time.Hour); err != nil || got.TTL != time.Hour {
 		t.Errorf("Extend = %+v, %v, want an hour on a new lease", got, err)
 	}
+}
+
+// A ticket can outlive its session for a moment. The manager has been told of its
+// loss, and would drop a later grant with the same token.
+func TestLostTicketIsNotRevived(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, single(t))
+	b := r.backend(nil, intercept(func(ctx context.Context, call string, send func(context.Context) error) error {
+		if strings.Contains(call, "LeaseRevoke") {
+			return errNoAnswer
+		}
+		return send(ctx)
+	}))
+	req := exclusive("k", time.Hour)
+	lost := r.Granted(b, req)
+	r.delete(fmt.Sprintf("%s\x00s/%x", r.prefix, int64(r.lease(r.keys("k")[0]))))
+	r.Granted(b, exclusive("other", req.TTL)) // finds the guard key gone
+	r.Until("the lock is granted again", func() bool {
+		lease, err := b.Acquire(r.Ctx(), req)
+		if lease.Token == lost.Token {
+			t.Error("the lost ticket was granted")
+		}
+		return err == nil
+	})
 }
