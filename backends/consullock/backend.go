@@ -12,6 +12,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/batch"
 	"github.com/go-dlm/dlm/internal/backend/events"
+	"github.com/go-dlm/dlm/internal/backend/listing"
 	"github.com/go-dlm/dlm/internal/backend/sessionpool"
 	"github.com/go-dlm/dlm/internal/backend/sharedread"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
@@ -40,7 +41,7 @@ type Backend struct {
 	events      events.Hub
 	reads       *sharedread.Group[snapshot]
 	writes      *batch.Sender[write, outcome]
-	listing     listing
+	lister      *listing.Lister
 
 	slots, renewalSlots chan struct{} // one element for each request in flight
 
@@ -73,6 +74,7 @@ func New(client *api.Client, opts *Options) (*Backend, error) {
 	}
 	b.cleanup, b.stopCleanup = context.WithCancel(context.Background())
 	b.reads = sharedread.New(b.tasks, b.refreshLock)
+	b.lister = &listing.Lister{Scan: b.listKeys, Describe: b.describeAll, MaxKeys: maxTxnOps}
 	b.writes = b.newSender()
 	b.sessions = b.newPool()
 	return b, nil

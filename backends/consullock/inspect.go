@@ -5,17 +5,10 @@ import (
 	"context"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/tickets"
-)
-
-const (
-	defaultListLimit = 1000
-	// listingLifetime is how long later pages reuse the key names of a large listing.
-	listingLifetime = 5 * time.Second
 )
 
 // Inspect implements [driver.Inspector]. Consul stores no times, so Held and Waiting
@@ -59,36 +52,17 @@ func (t *ticket) describe() (info driver.HolderInfo) {
 }
 
 // List implements [driver.Inspector]. Consul has no pagination, so the first page
-// reads all key names with the prefix. If there are more than 1,000, later pages
-// reuse them for up to five seconds and can miss locks that are newer.
-func (b *Backend) List(ctx context.Context, prefix, after string, limit int) (page []driver.KeyInfo, err error) {
+// reads all key names with the prefix. If there are more than 500, later pages
+// reuse them and can miss locks that are newer.
+func (b *Backend) List(ctx context.Context, prefix, after string, limit int) ([]driver.KeyInfo, error) {
 	if err := b.ready(ctx); err != nil {
 		return nil, err
 	}
-	if limit <= 0 {
-		limit = defaultListLimit
-	}
-	keys := b.listing.load(prefix)
-	if after == "" || keys == nil {
-		if keys, err = b.listKeys(ctx, prefix); err != nil {
-			return nil, err
-		}
-	}
-	first, _ := slices.BinarySearch(keys, after+"\x00")
-	// The chunk grows, so that idle keys cost a small page no more than a large one.
-	for keys, size := keys[first:], 1; len(keys) > 0 && len(page) < limit; size *= 2 {
-		size = min(max(size, limit-len(page)), len(keys), maxTxnOps)
-		if page, err = b.fillPage(ctx, page, keys[:size], limit); err != nil {
-			return nil, err
-		}
-		keys = keys[size:]
-	}
-	return page, nil
+	return b.lister.List(ctx, prefix, after, limit)
 }
 
-// listKeys returns the sorted keys with a prefix that have any record.
+// listKeys returns the keys with a prefix that have any record.
 func (b *Backend) listKeys(ctx context.Context, prefix string) (keys []string, err error) {
-	start := time.Now()
 	var names []string
 	err = b.call(ctx, b.slots, func() error {
 		names, _, err = b.client.KV().Keys(b.opts.Prefix+codec.Escape(prefix), "/", consistent(ctx))
@@ -103,13 +77,11 @@ func (b *Backend) listKeys(ctx context.Context, prefix string) (keys []string, e
 			keys = append(keys, key)
 		}
 	}
-	slices.Sort(keys)
-	b.listing.store(prefix, keys, start)
 	return keys, nil
 }
 
-// fillPage reads some locks in one request, and adds those that are in use to a page.
-func (b *Backend) fillPage(ctx context.Context, page []driver.KeyInfo, keys []string, limit int) ([]driver.KeyInfo, error) {
+// describeAll reads some locks in one request, and returns up to limit that are in use.
+func (b *Backend) describeAll(ctx context.Context, keys []string, limit int) (page []driver.KeyInfo, err error) {
 	bases := make([]string, len(keys))
 	for i, key := range keys {
 		bases[i] = b.base(key)
@@ -126,29 +98,4 @@ func (b *Backend) fillPage(ctx context.Context, page []driver.KeyInfo, keys []st
 		}
 	}
 	return page, err
-}
-
-// listing keeps the key names that were read last.
-type listing struct {
-	mu     sync.Mutex
-	prefix string
-	keys   []string
-	readAt time.Time
-}
-
-func (l *listing) load(prefix string) []string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.prefix != prefix || len(l.keys) <= defaultListLimit || time.Since(l.readAt) > listingLifetime {
-		return nil
-	}
-	return l.keys
-}
-
-func (l *listing) store(prefix string, keys []string, readAt time.Time) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if !readAt.Before(l.readAt) {
-		l.prefix, l.keys, l.readAt = prefix, keys, readAt
-	}
 }

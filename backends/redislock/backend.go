@@ -9,6 +9,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/redislock/internal/server"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/listing"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
@@ -18,7 +19,7 @@ type Backend struct {
 	conn      *server.Conn
 	opts      Options
 	retention int64
-	lister    server.Lister
+	lister    *listing.Lister
 	tasks     *task.Group
 
 	verified  atomic.Bool
@@ -54,7 +55,7 @@ func New(client redis.UniversalClient, opts *Options) (*Backend, error) {
 		tasks:     task.NewGroup(),
 		verifying: make(chan struct{}, 1),
 	}
-	b.lister = server.Lister{Scan: b.conn.Scan, Inspect: b.Inspect}
+	b.lister = server.NewLister(b.conn.Scan, b.Inspect)
 	return b, nil
 }
 

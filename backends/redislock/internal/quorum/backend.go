@@ -10,6 +10,7 @@ import (
 
 	"github.com/go-dlm/dlm/backends/redislock/internal/server"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/listing"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
@@ -24,7 +25,7 @@ type Backend struct {
 	tasks    *task.Group
 	setup    setup
 	owners   owners
-	lister   server.Lister
+	lister   *listing.Lister
 
 	clock     nodeClock
 	lastVote  atomic.Int64
@@ -44,7 +45,7 @@ func New(clients []redis.UniversalClient, opts Options) (*Backend, error) {
 		clock:     nodeClock{epoch: time.Now()},
 		voteSlots: make(chan struct{}, maxConcurrentVotes),
 	}
-	b.lister = server.Lister{Scan: b.scan, Inspect: b.inspectForList}
+	b.lister = server.NewLister(b.scan, b.inspectForList)
 	for _, client := range clients {
 		if err := b.addNode(client); err != nil {
 			return nil, err

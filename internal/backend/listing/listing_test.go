@@ -1,4 +1,4 @@
-package server
+package listing
 
 import (
 	"context"
@@ -12,7 +12,9 @@ import (
 	"github.com/go-dlm/dlm/driver"
 )
 
-// fakeStore counts a Lister's work. An inspection takes one millisecond.
+const maxInspections = 256
+
+// fakeStore counts a Lister's work. A step takes one millisecond.
 type fakeStore struct {
 	Lister
 	keys        []string
@@ -29,10 +31,16 @@ func newFakeStore(records, limit int) *fakeStore {
 		s.scans++
 		return slices.Concat(s.keys, s.keys[:1]), nil
 	}
-	s.Inspect = func(_ context.Context, key string) (driver.KeyInfo, error) {
-		s.inspections.Add(1)
+	s.MaxKeys = maxInspections
+	s.Describe = func(_ context.Context, keys []string, _ int) (infos []driver.KeyInfo, _ error) {
+		s.inspections.Add(int64(len(keys)))
 		time.Sleep(time.Millisecond)
-		return driver.KeyInfo{Key: key, Limit: limit}, nil
+		for _, key := range keys {
+			if limit > 0 {
+				infos = append(infos, driver.KeyInfo{Key: key, Limit: limit})
+			}
+		}
+		return infos, nil
 	}
 	return s
 }
