@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"runtime"
 	"syscall"
 	"time"
 
@@ -45,7 +46,7 @@ func execute() error {
 		faults   = flag.String("fault", fault.Mixed, "`faults`; a+b runs both in one schedule, and a,b in separate runs")
 		seed     = flag.Uint64("seed", 1, "seed of the schedule")
 		duration = flag.Duration("duration", 10*time.Minute, "length of the schedule")
-		jobs     = flag.Int("jobs", 16, "most runs at a time")
+		jobs     = flag.Int("jobs", 4*runtime.NumCPU(), "most runs at a time")
 		out      = flag.String("out", ".cache/chaos", "`directory` for results")
 		plan     = flag.Bool("plan", false, "print the schedules and exit")
 		table    = flag.String("table", "", "update the table in this Markdown `file` and exit")
