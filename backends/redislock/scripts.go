@@ -11,9 +11,11 @@ var lua embed.FS
 
 // The last file of each script describes its arguments and its reply.
 var (
-	acquireScript    = server.NewScript(lua, "record", "acquire_free", "grants", "queue", "admission", "acquire").Cancellable()
+	prelude = server.NewScript(lua, "record")
+
+	acquireScript    = server.NewScript(lua, "record", "acquire_free", "grants", "queue", "admission", "acquire").Cancellable().Mergeable(prelude)
 	acquireAllScript = server.NewScript(lua, "record", "grants", "queue", "admission", "acquire_all").Cancellable()
-	releaseScript    = server.NewScript(lua, "record", "release_free", "grants", "queue", "release")
+	releaseScript    = server.NewScript(lua, "record", "release_free", "grants", "queue", "release").Mergeable(prelude)
 	downgradeScript  = server.NewScript(lua, "record", "grants", "queue", "downgrade")
 	forceScript      = server.NewScript(lua, "record", "grants", "queue", "describe", "force")
 	inspectScript    = server.NewScript(lua, "record", "grants", "queue", "describe", "inspect")

@@ -7,11 +7,13 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/go-dlm/dlm/backends/redislock"
 	"github.com/go-dlm/dlm/driver"
 )
 
@@ -104,4 +106,20 @@ func TestScriptsDeclareKeys(t *testing.T) {
 	c := r.client(redis.Options{})
 	c.AddHook(strictKeys{})
 	makeEveryCall(t, c, nil)
+	b := backend(t, c, redislock.Options{})
+	const callers = 30
+	r.until("calls are batched", func() bool {
+		before := r.s.Commands()["eval"]
+		var wg sync.WaitGroup
+		for i := range callers {
+			wg.Go(func() {
+				lease, err := b.Acquire(t.Context(), driver.Request{Key: fmt.Sprint(i), Owner: "a", TTL: time.Minute, Limit: 2})
+				if err := errors.Join(err, b.Release(t.Context(), lease)); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		wg.Wait()
+		return r.s.Commands()["eval"]-before < 2*callers
+	})
 }

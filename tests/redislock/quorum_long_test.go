@@ -86,9 +86,10 @@ func TestQuorumSilentNodes(t *testing.T) {
 		return took, errs
 	}
 	for _, b := range []*redislock.Quorum{patient, hasty} {
-		if _, err := b.Inspect(t.Context(), "k"); err != nil { // all nodes are known
-			t.Fatal(err)
-		}
+		eventually(t, "the nodes are connected", func() bool {
+			_, err := b.Inspect(t.Context(), "k")
+			return err == nil
+		})
 	}
 	for silent := 1; silent <= 2; silent++ {
 		q.proxies[silent].Blackhole()

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -180,14 +179,16 @@ func TestSingleClientClosed(t *testing.T) {
 	r.lossOf(held)
 }
 
-// Concurrent calls are pipelined, and the refusal of one does not affect the others.
-func TestSingleBatchedCalls(t *testing.T) {
+// Calls that meet go together, in one command, and what one of them is refused for
+// costs the others nothing.
+func TestSingleMergedCalls(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name    string
 		start   func(t *testing.T) *rig
 		options redis.Options
 		refused redislock.Problem // of key 7
+		apart   bool              // the server refuses calls that go together
 	}{
 		{name: "plain", start: func(t *testing.T) *rig { return newRig(t, nil) }},
 		{name: "foreign", refused: redislock.ProblemForeign, start: func(t *testing.T) *rig {
@@ -195,7 +196,7 @@ func TestSingleBatchedCalls(t *testing.T) {
 			r.s.MustDo("SET", r.prefix+"{7}", "x")
 			return r
 		}},
-		{name: "forbidden", refused: redislock.ProblemPermission, options: redis.Options{Username: "app", Password: "secret"}, start: func(t *testing.T) *rig {
+		{name: "forbidden", apart: true, refused: redislock.ProblemPermission, options: redis.Options{Username: "app", Password: "secret"}, start: func(t *testing.T) *rig {
 			r := newRig(t, nil)
 			rights := []string{"ACL", "SETUSER", "app", "on", ">secret", "&*", "+@all", "~" + r.prefix + "{%}*"}
 			for i := range 20 {
@@ -206,7 +207,7 @@ func TestSingleBatchedCalls(t *testing.T) {
 			r.s.MustDo(rights...)
 			return r
 		}},
-		{name: "cluster of one", start: func(t *testing.T) *rig {
+		{name: "cluster of one", apart: true, start: func(t *testing.T) *rig {
 			c := servers.StartCluster(t, 1, 0)
 			return &rig{T: t, s: c.Nodes[0], prefix: "dlm:"}
 		}},
@@ -215,10 +216,10 @@ func TestSingleBatchedCalls(t *testing.T) {
 			t.Parallel()
 			r := tt.start(t)
 			tt.options.Addr = r.s.Addr()
-			c, batches := r.client(tt.options), &batchCounter{}
-			c.AddHook(batches)
-			b := backend(t, c, redislock.Options{})
-			r.until("calls are batched", func() bool {
+			b := backend(t, r.client(tt.options), redislock.Options{})
+			calls := int64(0)
+			before := r.scripts()
+			r.until("calls go together", func() bool {
 				var wg sync.WaitGroup
 				for i := range 20 {
 					wg.Go(func() {
@@ -238,14 +239,15 @@ func TestSingleBatchedCalls(t *testing.T) {
 					})
 				}
 				wg.Wait()
-				return t.Failed() || batches.Load() > 20
+				calls += 2 * 20
+				return t.Failed() || tt.apart && calls > 1000 || r.scripts()-before < calls/2
 			})
 		})
 	}
 }
 
-// On a full server, a repeated acquisition does not admit a new one in the same batch.
-func TestSingleBatchWithoutMemory(t *testing.T) {
+// On a full server, those who go on do not let new ones in with whom they go together.
+func TestSingleMergedWithoutMemory(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, &servers.RedisConfig{Args: []string{"--maxmemory-policy", "noeviction"}})
 	b := r.backend(redislock.Options{})
@@ -270,21 +272,5 @@ func TestSingleBatchWithoutMemory(t *testing.T) {
 			})
 		}
 		wg.Wait()
-	}
-}
-
-// batchCounter is a client hook that counts pipelines with several scripts.
-type batchCounter struct{ atomic.Int64 }
-
-func (*batchCounter) DialHook(next redis.DialHook) redis.DialHook { return next }
-
-func (*batchCounter) ProcessHook(next redis.ProcessHook) redis.ProcessHook { return next }
-
-func (c *batchCounter) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
-	return func(ctx context.Context, cmds []redis.Cmder) error {
-		if len(cmds) > 1 && cmds[1].Name() == "evalsha" {
-			c.Add(1)
-		}
-		return next(ctx, cmds)
 	}
 }

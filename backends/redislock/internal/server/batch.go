@@ -10,7 +10,8 @@ import (
 )
 
 const (
-	maxBatch = 128
+	// maxBatch is small, because the server serves nobody else during a merged command.
+	maxBatch = 32
 	// parallelBatches lets the client and the server work at the same time.
 	parallelBatches = 3
 	// maxPipelines also counts stalled batches. It leaves connections for renewals
@@ -100,7 +101,7 @@ func (l *lane) send(abort <-chan struct{}, take func() []*request) {
 	if len(batch) == 0 {
 		return
 	}
-	l.conn.runBatch(batch)
+	l.conn.runMerged(batch)
 	for _, r := range batch {
 		close(r.done)
 	}

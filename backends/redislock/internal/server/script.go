@@ -22,6 +22,7 @@ var (
 type Script struct {
 	source, sha string
 	cancellable bool
+	merged      *Script // nil unless the script is mergeable
 }
 
 // NewScript concatenates the files lua/PART.lua. It panics if one is missing.

@@ -1,0 +1,85 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+)
+
+// Mergeable lets one command run several calls of the script, which saves server time.
+// The prelude is a part of the script that then runs only once.
+func (s *Script) Mergeable(prelude *Script) *Script {
+	body := strings.Replace(s.source, prelude.source, "", 1)
+	s.merged = newScript(prelude.source+"local function run(KEYS, ARGV)\n"+body+"end\n"+NewScript(lua, "merge").source, false)
+	return s
+}
+
+// runMerged is runBatch with as few commands as possible.
+func (c *Conn) runMerged(batch []*request) {
+	if len(batch) == 1 || c.Cluster != nil || c.QuorumNode {
+		c.runBatch(batch)
+		return
+	}
+	ctx, cancel := batchContext(batch)
+	defer cancel()
+	groups := groupByScript(batch)
+	commands := make([]*request, len(groups))
+	for i, group := range groups {
+		commands[i] = merge(ctx, group)
+	}
+	c.runBatch(commands)
+	for i, group := range groups {
+		switch {
+		case len(group) == 1:
+		case HasCode(commands[i].err, "UNMERGE", "NOPERM", "CROSSSLOT"):
+			c.runBatch(group) // nothing has run, and each call may be allowed by itself
+		default:
+			distribute(commands[i], group)
+		}
+	}
+}
+
+func groupByScript(batch []*request) (groups [][]*request) {
+	for _, r := range batch {
+		i := slices.IndexFunc(groups, func(group []*request) bool {
+			return r.Script.merged != nil && group[0].Script == r.Script && len(group[0].Args) == len(r.Args)
+		})
+		if i < 0 {
+			i, groups = len(groups), append(groups, nil)
+		}
+		groups[i] = append(groups[i], r)
+	}
+	return groups
+}
+
+func merge(ctx context.Context, group []*request) *request {
+	first, n := group[0], len(group)
+	if n == 1 {
+		return first
+	}
+	call := &Call{Script: first.Script.merged, Ack: first.Ack}
+	call.Keys, call.Args = make([]string, 0, n*(len(first.Keys)+1)), make([]any, 0, n*(len(first.Args)+1)+1)
+	for _, r := range group {
+		call.Keys = append(call.Keys, r.Keys...)
+		if r.Script.cancellable {
+			call.Keys, call.Args = append(call.Keys, r.Keys[0]+cancelledSuffix), append(call.Args, r.id)
+		}
+		call.Args = append(call.Args, r.Args...)
+	}
+	call.Args = append(call.Args, n)
+	return &request{Call: call, ctx: ctx}
+}
+
+func distribute(merged *request, group []*request) {
+	for i, r := range group {
+		if r.err = cmp.Or(merged.err, merged.reply.ExpectLen(len(group))); r.err != nil {
+			continue
+		}
+		r.reply = NewReply(merged.reply.fields[i])
+		r.reply.Unacked = merged.reply.Unacked
+		if text, failed := r.reply.peek().(string); failed {
+			r.err = scriptError(text)
+		}
+	}
+}
