@@ -63,6 +63,8 @@ func (a *acquisition) reachHead(ctx context.Context) error {
 	}
 	snap, err := a.readQueue(ctx)
 	switch {
+	case is(err, ProblemForeign) && !a.accepted:
+		return cmp.Or(a.deleteTicket(ctx), err)
 	case err != nil:
 		return err
 	case a.ticket == nil:
