@@ -128,7 +128,7 @@ func TestLaterPagesReuseNames(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		f, b := newFake(t)
-		for i := range defaultListLimit + 1 {
+		for i := range 1001 {
 			seed(f, fmt.Sprintf("k%04d", i), "o", 1)
 		}
 		page := func(after, want string) {
@@ -143,7 +143,7 @@ func TestLaterPagesReuseNames(t *testing.T) {
 		seed(f, "k", "o", 1)
 		page("", "k")
 		seed(f, "k0", "o", 1)
-		time.Sleep(listingLifetime + 1)
+		time.Sleep(5*time.Second + 1) // the documented limit
 		page("k", "k0")
 	})
 }

@@ -47,6 +47,7 @@ func testNoHerd(t *testing.T, list []*servers.Consul) {
 	lease := r.Granted(holder, req(-1))
 	var backends [waiters]*consullock.Backend
 	var events [waiters]atomic.Int64
+	start := time.Now() // of the first blocking query
 	for i := range backends {
 		backends[i] = r.open(nil, func(c *consullock.Config, o *consullock.Options) { c.Dial, o.WaiterTTL = requests.dial, ttl })
 		go func() { _ = backends[i].Listen(t.Context(), "m", func(driver.Event) { events[i].Add(1) }) }()
@@ -54,7 +55,6 @@ func testNoHerd(t *testing.T, list []*servers.Consul) {
 		r.Refused(backends[i], req(i))
 	}
 	requests.n.Store(0)
-	start := time.Now()
 	for i, b := range backends {
 		r.Must(holder.Release(r.Ctx(), lease))
 		r.Until("the next waiter is woken", func() bool { return events[i].Load() == 2 })
