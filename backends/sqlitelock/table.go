@@ -150,9 +150,12 @@ func (t *tx) ChangeLimit(key string, from, to int) {
 	t.exec("UPDATE tickets SET permits = ? WHERE key = ? AND permits = ?", to, key, from)
 }
 
-// expire deletes the expired rows of the given keys and serves their queues. It
-// also visits a few other keys, so that abandoned rows do not accumulate.
-func (t *tx) expire(step *lockrules.Step, keys []string) {
+// expire deletes the expired rows of the given keys and of a few others, so that
+// abandoned rows do not accumulate. It returns the keys that lost a grant.
+func (t *tx) expire(keys []string) (freed []string) {
+	if !t.anyExpired {
+		return nil
+	}
 	var key string
 	for range t.rows(`SELECT * FROM (SELECT key FROM holds WHERE expires <= ?1 ORDER BY expires LIMIT 4)
 		UNION SELECT * FROM (SELECT key FROM tickets WHERE dies <= ?1 ORDER BY dies LIMIT 4)`, []any{t.now}, &key) {
@@ -163,7 +166,8 @@ func (t *tx) expire(step *lockrules.Step, keys []string) {
 		n := t.exec("DELETE FROM holds INDEXED BY holds_concurrent WHERE key = ? AND expires <= ? AND "+concurrentSQL, key, t.now)
 		n += t.exec("DELETE FROM holds WHERE key = ?1 AND +expires <= ?2 AND owner = (SELECT min(owner) FROM holds WHERE key = ?1)", key, t.now)
 		if n > 0 {
-			step.Serve(key)
+			freed = append(freed, key)
 		}
 	}
+	return freed
 }

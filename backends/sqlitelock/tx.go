@@ -35,10 +35,12 @@ func write[T any](ctx context.Context, b *Backend, keys []string, apply stepFunc
 	r, err := call(ctx, b, b.writer, func(s *session) (r result[T], err error) {
 		body := func(t *tx) {
 			step := &lockrules.Step{Table: t, Now: t.now, Quota: lockrules.Unlimited{}, Notify: t.notify}
-			if t.anyExpired {
-				t.expire(step, keys)
-			}
+			freed := t.expire(keys)
 			r.value, r.err = apply(step)
+			// Served last, or ForceRelease would remove the grants that this makes.
+			for _, key := range freed {
+				step.Serve(key)
+			}
 		}
 		for {
 			if err := b.transact(ctx, s, "BEGIN IMMEDIATE", body); !errors.Is(err, errBlockUsedUp) {
