@@ -22,8 +22,11 @@ const minServerVersion = 120000
 // All locks queue behind an upgrade that waits for a reader. An upgrade therefore waits
 // briefly, and pauses between attempts.
 const (
-	upgradeAttempts = 5
-	upgradePause    = time.Second
+	upgradeAttempts    = 5
+	upgradePause       = time.Second
+	upgradeLockTimeout = time.Second
+	// refreshLockTimeout is shorter, because every CreateSchema during a backup repeats the wait.
+	refreshLockTimeout = 100 * time.Millisecond
 )
 
 // CreateSchema creates the tables and functions if they are missing, and upgrades
@@ -65,7 +68,7 @@ func (b *backend) createSchema(ctx context.Context) error {
 		return err
 	}
 	for attempt := 1; ; attempt++ {
-		err := b.applySchema(ctx)
+		err := b.applySchema(ctx, upgradeLockTimeout)
 		if attempt == upgradeAttempts || pgsql.State(err) != stateLockTimeout || task.Sleep(ctx, upgradePause) != nil {
 			return err
 		}
@@ -75,7 +78,7 @@ func (b *backend) createSchema(ctx context.Context) error {
 func (b *backend) refreshSchema(ctx context.Context) error {
 	outdated, owned, err := b.opts.checkRevision(ctx, b.queryText)
 	if outdated && owned {
-		if err = b.applySchema(ctx); pgsql.State(err) != "" {
+		if err = b.applySchema(ctx, refreshLockTimeout); pgsql.State(err) != "" {
 			return nil // Check reports what is still missing
 		}
 	}
@@ -83,14 +86,14 @@ func (b *backend) refreshSchema(ctx context.Context) error {
 }
 
 // applySchema runs the schema in a transaction that excludes concurrent ones.
-func (b *backend) applySchema(ctx context.Context) error {
+func (b *backend) applySchema(ctx context.Context, lockTimeout time.Duration) error {
 	c, err := b.conns.get(ctx)
 	if err != nil {
 		return err
 	}
 	defer c.release()
 	err = c.script(ctx, "begin; select pg_advisory_xact_lock("+pgsql.Int(lockNumber("dlm schema"))+
-		"); set local lock_timeout = '1s';"+b.opts.schema()+"; commit")
+		"); set local lock_timeout = "+pgsql.Int(lockTimeout.Milliseconds())+";"+b.opts.schema()+"; commit")
 	if err == nil {
 		return nil
 	}
