@@ -443,24 +443,17 @@ func (e *LeaderElection) watchLease(t *term) {
 		<-t.ctx.Done()
 		return
 	}
-	timer := time.NewTimer(0)
-	defer timer.Stop()
 	// A renewal that has succeeded plans the next, also where the deadline is that
 	// of a session which was kept alive before.
 	known, plan := instant(-1), instant(-1)
-	for {
-		select {
-		case <-t.ctx.Done():
-			return
-		case <-timer.C:
-		}
+	for t.ctx.Err() == nil {
 		deadline, slack, now := t.lock.lease()
 		if deadline == known && slack == plan {
 			t.cancel(errLeaseEnds)
 			return
 		}
 		known, plan = deadline, slack
-		timer.Reset(deadline - min(e.cfg.Grace, max(slack-e.late, slack/2)) - now)
+		sleep(t.ctx, t.ctx, deadline-min(e.cfg.Grace, max(slack-e.late, slack/2))-now)
 	}
 }
 
