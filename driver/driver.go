@@ -317,7 +317,8 @@ type Inspector interface {
 	// List describes up to limit keys that begin with prefix and sort after
 	// the key given by after, in byte order, leaving out keys that nobody
 	// holds or waits for. A limit of zero or less means 1,000. Fewer keys
-	// than the limit mean that there are no more.
+	// than the limit mean that there are no more. A page that continues a long
+	// listing may miss keys that were first locked after the listing began.
 	List(ctx context.Context, prefix, after string, limit int) ([]KeyInfo, error)
 }
 

@@ -84,7 +84,7 @@ func (q *statements) begin(statement string) {
 
 func (q *statements) commit() {
 	if stmt := q.prepare("COMMIT"); stmt != nil {
-		_, err := stmt.Exec()
+		_, err := stmt.ExecContext(context.Background())
 		q.inTx = q.fail(err)
 		q.inDoubt = err != nil && !commitHadNoEffect(err)
 	}
@@ -106,7 +106,7 @@ func (q *statements) exec(query string, args ...any) int64 {
 	if stmt == nil {
 		return 0
 	}
-	res, err := stmt.Exec(stringsAsBlobs(args)...)
+	res, err := stmt.ExecContext(context.Background(), stringsAsBlobs(args)...)
 	if q.fail(err) {
 		return 0
 	}
@@ -122,7 +122,7 @@ func (q *statements) rows(query string, args []any, dest ...any) func(yield func
 		if stmt == nil {
 			return
 		}
-		rows, err := stmt.Query(stringsAsBlobs(args)...)
+		rows, err := stmt.QueryContext(context.Background(), stringsAsBlobs(args)...)
 		if q.fail(err) {
 			return
 		}

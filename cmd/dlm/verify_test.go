@@ -95,7 +95,7 @@ func TestVerifyReportsForcedRelease(t *testing.T) {
 
 func TestVerifyFailsBeforeTheRun(t *testing.T) {
 	t.Parallel()
-	silent, err := net.Listen("tcp", "127.0.0.1:0")
+	silent, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -59,7 +59,7 @@ func withNetwork(t *testing.T, body func(fixture)) {
 	inNamespace(t, func() {
 		n, err := Open()
 		must(t, err)
-		listener, err := net.Listen("tcp4", "127.0.0.1:7000")
+		listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp4", "127.0.0.1:7000")
 		must(t, err)
 		must(t, errors.Join(n.Attach(&exec.Cmd{}, server, 7000), n.Attach(&exec.Cmd{}, client), n.Attach(&exec.Cmd{}, bystander)))
 		body(fixture{n, t, listener})
@@ -71,7 +71,7 @@ func (f fixture) dial(protocol string, host Host) net.Conn {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	must(f.t, syscall.Setfsgid(int(host)))
-	conn, err := net.Dial(protocol, f.listener.Addr().String())
+	conn, err := new(net.Dialer).DialContext(f.t.Context(), protocol, f.listener.Addr().String())
 	must(f.t, errors.Join(err, syscall.Setfsgid(0)))
 	f.t.Cleanup(func() { conn.Close() })
 	return conn
