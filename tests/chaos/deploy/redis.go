@@ -9,11 +9,12 @@ import (
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
-// persistence rules out restarts as a cause of lost locks.
-var persistence = []string{"--appendonly", "yes", "--appendfsync", "always"}
+// redisArgs rule out restarts as a cause of lost locks. jemalloc's background
+// thread would spin while the server's clock is behind the kernel's.
+var redisArgs = []string{"--appendonly", "yes", "--appendfsync", "always", "--jemalloc-bg-thread", "no"}
 
 func startQuorum(e *Env) *Deployment {
-	nodes := servers.StartMasters(e, 3, &servers.RedisConfig{Persist: true})
+	nodes := servers.StartMasters(e, 3, &servers.RedisConfig{Persist: true, Args: redisArgs})
 	return &Deployment{
 		Nodes:  asNodes(nodes...),
 		URLs:   []string{storeURL("redis+quorum", nodes...)},
@@ -24,7 +25,7 @@ func startQuorum(e *Env) *Deployment {
 
 func sentinelWith(query string) func(*Env) *Deployment {
 	return func(e *Env) *Deployment {
-		s := servers.StartSentinel(e, &servers.SentinelConfig{Replicas: 2, DefaultTimers: true, DefaultTimeouts: true, Args: persistence})
+		s := servers.StartSentinel(e, &servers.SentinelConfig{Replicas: 2, DefaultTimers: true, DefaultTimeouts: true, Args: redisArgs})
 		return &Deployment{
 			Nodes:    asNodes(s.Servers...),
 			Gateways: asNodes(s.Sentinels...),
@@ -49,7 +50,7 @@ func startRedisCluster(e *Env) *Deployment {
 		"--cluster-node-timeout", "15000", "--cluster-replica-validity-factor", "10",
 		"--cluster-require-full-coverage", "yes", "--cluster-migration-barrier", "1",
 	}
-	c := redisCluster{servers.StartCluster(e, 3, 3, slices.Concat(defaults, persistence)...), e}
+	c := redisCluster{servers.StartCluster(e, 3, 3, slices.Concat(defaults, redisArgs)...), e}
 	return &Deployment{
 		Nodes:      asNodes(c.Nodes...),
 		URLs:       []string{storeURL("redis+cluster", c.Nodes...) + "?replicas=1"},

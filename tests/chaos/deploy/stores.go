@@ -53,7 +53,7 @@ func Stores() []Store {
 	forward := []string{"clock-forward", "clock-forward-all"}
 	restarts := []string{"leader-kill", "leader-term", "crash", "partition", "switchover", "one-down"}
 	etcd := Store{Name: "etcd", Features: Servers, Expiry: 21 * s, Failover: 3 * s, Start: startEtcd, program: etcdProgram}
-	quorum := Store{Name: "redis-quorum", Features: Servers, Expiry: 20 * s, Unsafe: []string{"clock-forward-all"}, Start: startQuorum}
+	quorum := Store{Name: "redis-quorum", Features: Servers, Expiry: 20 * s, Unsafe: forward, Start: startQuorum}
 	sentinel := Store{
 		Name: "redis-sentinel", Features: primary | Gateways, Expiry: 20 * s, Failover: 35 * s,
 		Unsafe: forward, Lossy: true, Start: sentinelWith(""),
