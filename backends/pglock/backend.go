@@ -42,7 +42,7 @@ type backend struct {
 
 // Backend keeps locks in tables, through a pgx pool. It is safe for concurrent use.
 type Backend struct {
-	backend
+	*backend
 	pool *pgxpool.Pool
 	// nextProbe is when Listen may test again whether a pooler passes notifications.
 	nextProbe atomic.Pointer[time.Time]
@@ -52,7 +52,7 @@ type Backend struct {
 // notifications, so waiters poll every [Options.PollInterval]. It is safe for
 // concurrent use.
 type DB struct {
-	backend
+	*backend
 	db *sql.DB
 }
 
@@ -80,8 +80,7 @@ func New(pool *pgxpool.Pool, opts *Options) (*Backend, error) {
 	if err != nil {
 		return nil, err
 	}
-	b := &Backend{pool: pool}
-	b.init(o, pgxConnector(pool))
+	b := &Backend{backend: newBackend(o, pgxConnector(pool)), pool: pool}
 	b.conns.dedicated = renewalConnector(pool, b.tasks)
 	return b, nil
 }
@@ -99,8 +98,7 @@ func NewDB(db *sql.DB, opts *Options) (*DB, error) {
 	if o.RenewalDB == db {
 		return nil, pkg.Invalidf("Options.RenewalDB is db itself, must be a second *sql.DB")
 	}
-	b := &DB{db: db}
-	b.init(o, sqlConnector(db))
+	b := &DB{backend: newBackend(o, sqlConnector(db)), db: db}
 	if o.RenewalDB != nil {
 		b.conns.dedicated = sqlConnector(o.RenewalDB)
 	}
@@ -117,13 +115,13 @@ func NewLockManager(pool *pgxpool.Pool, cfg *dlm.LockConfig, opts *Options) (*dl
 	return dlm.NewManager(b, cfg)
 }
 
-func (b *backend) init(o Options, pool connector) {
-	b.opts, b.st = o, o.statements()
-	b.tasks = task.NewGroup()
+func newBackend(o Options, pool connector) *backend {
+	b := &backend{opts: o, st: o.statements(), tasks: task.NewGroup()}
 	b.conns = connSource{opts: &b.opts, tasks: b.tasks, pool: pool, toRenewal: make(chan conn)}
 	b.verifying = make(chan struct{}, 1)
 	b.turns = flow.NewTurns(1)
 	b.initBatches()
+	return b
 }
 
 // Properties implements [driver.Backend].

@@ -39,8 +39,7 @@ const aloneToken = 1
 type callerKey struct{}
 
 func (d *fakePool) backend() *backend {
-	b := &backend{}
-	b.init(Options{}, d.connect)
+	b := newBackend(Options{}, d.connect)
 	b.verified.Store(true)
 	b.clock.sample.Store(&clockSample{received: time.Now()})
 	return b
