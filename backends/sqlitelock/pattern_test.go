@@ -6,7 +6,8 @@ import (
 	"github.com/go-dlm/dlm/patterntest"
 )
 
+// TestPatterns runs alone. Beside the other tests, a call in its storms can wait
+// for the file longer than a handed-over grant lasts.
 func TestPatterns(t *testing.T) {
-	t.Parallel()
 	patterntest.Run(t, patterntest.Over(harness))
 }
