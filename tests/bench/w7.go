@@ -17,6 +17,9 @@ import (
 // SIGKILL one second later. The figure is the time from the signal until a
 // caller that was already waiting has the lock.
 func (f *run) recovery(ctx context.Context) error {
+	// Without a deadline, bsm/redislock waits for only one TTL.
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
+	defer cancel()
 	key := prefix(w7)
 	self, err := os.Executable()
 	if err != nil {
