@@ -9,6 +9,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/go-dlm/dlm/internal/verify"
 )
@@ -77,6 +78,7 @@ func TestVerifyReportsForcedRelease(t *testing.T) {
 	store, dir := newStore(t), t.TempDir()
 	p := prepare(t, store, "verify", "--duration=1h", "--ttl=5m")
 	p.Env = append(p.Env, "TMPDIR="+dir)
+	start := time.Now()
 	p.start().says("verifying")
 	var key string
 	eventually(t, func() bool {
@@ -84,7 +86,11 @@ func TestVerifyReportsForcedRelease(t *testing.T) {
 		return key != "" && len(get(t, store, key).Waiters) == 2
 	})
 	ok(t, store, "release", "--force", key)
-	p.says("grants")
+	// Reports come every 5s. Skip the buffered ones, and give the successor a whole
+	// interval to record its grant.
+	for range int(time.Since(start)/(5*time.Second)) + 2 {
+		p.says("grants")
+	}
 	p.signal(syscall.SIGTERM)
 	p.expect(exitViolation)
 	saved := regexp.MustCompile(`\S+\.jsonl`).FindString(p.stderr.String())

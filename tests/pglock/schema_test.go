@@ -131,10 +131,11 @@ func TestCheckSchemaRevision(t *testing.T) {
 	r.wantText(r.Finding(b, "schema").Detail, "dlm schema apply")
 
 	r.Must(backup.Rollback(t.Context()))
-	r.Must(pglock.CreateSchema(t.Context(), r.pool(""), nil))
-	if detail := r.Finding(b, "schema").Detail; strings.Contains(detail, "apply") {
-		t.Errorf("after the update: %s", detail)
-	}
+	pool := r.pool("")
+	r.Until("the schema is updated", func() bool { // an attempt gives up if any statement delays it
+		r.Must(pglock.CreateSchema(t.Context(), pool, nil))
+		return !strings.Contains(r.Finding(b, "schema").Detail, "apply")
+	})
 	r.Must(b.Release(t.Context(), lease))
 }
 

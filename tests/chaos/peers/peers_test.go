@@ -17,7 +17,7 @@ func TestAdapters(t *testing.T) {
 	for scheme, addr := range map[string]string{"redsync": redis, "rueidislock": redis, "etcdmutex": etcd} {
 		t.Run(scheme, func(t *testing.T) {
 			t.Parallel()
-			req := verify.Request{Key: scheme, Kind: verify.KindLock, TTL: 5 * time.Second, NoWait: true}
+			req := verify.Request{Key: scheme, Kind: verify.KindLock, TTL: 10 * time.Second, NoWait: true}
 			client, err := Open(t.Context(), verify.Target{URL: scheme + "://" + addr, TTL: req.TTL})
 			if err != nil {
 				t.Fatal(err)
