@@ -112,6 +112,9 @@ func (t *timeline) measureRecovery(c *CheckResult, f *Recovery, index int, fault
 	switch {
 	case longestWithoutFault(faults, f.End, f.End+f.Took) >= t.header.RecoveryLimit:
 		f.Status = Fail
+		if slices.ContainsFunc(t.history, isRefusal) {
+			f.Status = Unknown // a quota can starve a key on a healthy store
+		}
 	case recovered:
 		f.Status = Pass
 	default:
@@ -160,6 +163,9 @@ func (t *timeline) checkProgress() CheckResult {
 			c.report(Unknown, "client %s crashed at %v: %s", e.Client, rounded(e.At), e.Text)
 		}
 	}
+	if i := slices.IndexFunc(t.history, isRefusal); i >= 0 {
+		c.report(Unknown, "the store refused a request: %s", t.history[i].Text)
+	}
 	for _, grants := range t.grants {
 		if slices.ContainsFunc(grants, func(a *acquisition) bool { return a.used && a.client != grants[0].client }) {
 			return c
@@ -168,3 +174,5 @@ func (t *timeline) checkProgress() CheckResult {
 	c.report(Unknown, "no key passed from one client to another")
 	return c
 }
+
+func isRefusal(e Event) bool { return e.Type == eventFail && e.Outcome == outcomeRefused }

@@ -110,6 +110,8 @@ func outcomeOf(err error) Outcome {
 		return outcomeLost
 	case errors.Is(err, dlm.ErrIndeterminate):
 		return outcomeUnknown
+	case errors.Is(err, dlm.ErrInvalid):
+		return outcomeRefused
 	case errors.Is(err, dlm.ErrHeld):
 		return outcomeHeld
 	case errors.Is(err, context.Canceled):

@@ -60,6 +60,7 @@ const (
 	outcomeHeld     Outcome = "held"
 	outcomeCanceled Outcome = "canceled"
 	outcomeError    Outcome = "error"
+	outcomeRefused  Outcome = "refused" // by a quota, a permission or a limit
 	outcomeUnknown  Outcome = "unknown" // the call may have taken effect
 	outcomeLost     Outcome = "lost"
 	outcomeDropped  Outcome = "dropped" // lost because the store no longer had the lock

@@ -35,7 +35,7 @@ func (r *recorder) record(e Event) {
 		if e.Kind != KindProbe {
 			r.progress.Contended++
 		}
-	case e.Outcome == outcomeError || e.Outcome == outcomeUnknown:
+	case e.Outcome == outcomeError || e.Outcome == outcomeUnknown || e.Outcome == outcomeRefused:
 		r.progress.Errors++
 	}
 	r.history = append(r.history, e)

@@ -60,8 +60,11 @@ func (r *Run) newInstance(job assignment) (instance, error) {
 	return startProcess(exec.Command(program), job)
 }
 
-// unexpectedExit describes an exit, or returns "" if it was clean or the coordinator's doing.
+// unexpectedExit describes an exit, or returns "" if the coordinator asked for it.
 func (m *member) unexpectedExit(err error) string {
+	if err == nil && !m.stopping.Load() {
+		return "exited before the run ended"
+	}
 	exit, ok := errors.AsType[*exec.ExitError](err)
 	if err == nil || ok && !exit.Exited() && m.stopping.Load() {
 		return ""
