@@ -3,11 +3,17 @@ package sqlitelock_test
 import (
 	"testing"
 
+	"github.com/go-dlm/dlm/driver/drivertest"
 	"github.com/go-dlm/dlm/patterntest"
 )
 
-// TestPatterns runs alone. Beside the other tests, a call in its storms can wait
-// for the file longer than a handed-over grant lasts.
+// SQLite is slow under the race detector, and its connections share one allocator
+// lock. With more cases at once, the storms would starve the others.
 func TestPatterns(t *testing.T) {
-	patterntest.Run(t, patterntest.Over(harness))
+	slots := make(chan struct{}, 3)
+	patterntest.Run(t, patterntest.Over(func(tb testing.TB) *drivertest.Harness {
+		slots <- struct{}{}
+		tb.Cleanup(func() { <-slots })
+		return harness(tb)
+	}))
 }

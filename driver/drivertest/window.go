@@ -8,11 +8,13 @@ import (
 
 // LivenessWindow returns the window for the backends of a harness that is opened
 // for tb. Cases that wait for a ticket to lapse get short, as do tests outside
-// [Run]. All others get five times as much, so that a busy machine does not cost
-// their waiters a ticket.
+// [Run] and the pattern suite. All others get five times as much, so that a busy
+// machine does not cost their waiters a ticket.
 func LivenessWindow(tb testing.TB, short time.Duration) time.Duration {
 	dir, name := path.Split(tb.Name())
-	if group := path.Base(dir); group != "Backend" && group != "Manager" {
+	switch path.Base(dir) {
+	case "Backend", "Manager", "Semaphore", "ReadWriteLock", "MultiLock", "LeaderElection", "Once":
+	default:
 		return short
 	}
 	switch name {
