@@ -53,13 +53,13 @@ type stage struct {
 func newStage(t *testing.T, cfg *Config) *stage {
 	t.Helper()
 	s := &stage{T: t}
-	cancel := func() {}
+	s.newManager = cfg.Open(t) // may wait for other cases, so the timeout starts after it
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	s.ctx = ctx
 	t.Cleanup(func() {
 		cancel()
 		s.workers.Wait()
 	})
-	s.newManager = cfg.Open(t) // may wait for other cases, so the timeout starts after it
-	s.ctx, cancel = context.WithTimeout(context.Background(), patience)
 	return s
 }
 

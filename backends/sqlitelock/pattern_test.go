@@ -10,7 +10,7 @@ import (
 // SQLite is slow under the race detector, and its connections share one allocator
 // lock. With more cases at once, the storms would starve the others.
 func TestPatterns(t *testing.T) {
-	slots := make(chan struct{}, 3)
+	slots := make(chan struct{}, 4) // two groups hold one each while their cases run
 	patterntest.Run(t, patterntest.Over(func(tb testing.TB) *drivertest.Harness {
 		slots <- struct{}{}
 		tb.Cleanup(func() { <-slots })
