@@ -224,23 +224,25 @@ func TestAcquireIsNotUndone(t *testing.T) {
 		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			t.Parallel()
-			p := newPeer(t)
-			a := p.backend()
-			failed := make(chan error, c.calls)
-			for i := range c.calls {
-				go func() {
-					_, err := a.Acquire(t.Context(), driver.Request{Key: fmt.Sprint(i), Owner: "a", TTL: time.Minute, Limit: 1})
-					failed <- err
-				}()
-			}
-			c.end(p)
-			p.conn.Close()
-			for range c.calls {
-				if err := within(t, failed); err == nil || errors.Is(err, driver.ErrNotApplied) || errors.Is(err, driver.ErrInvalid) {
-					t.Errorf("%v, want an unknown outcome", err)
+			synctest.Test(t, func(t *testing.T) {
+				p := newPeer(t)
+				a := p.backend()
+				failed := make(chan error, c.calls)
+				for i := range c.calls {
+					go func() {
+						_, err := a.Acquire(t.Context(), driver.Request{Key: fmt.Sprint(i), Owner: "a", TTL: time.Minute, Limit: 1})
+						failed <- err
+					}()
+					synctest.Wait() // so that the later calls form one batch
 				}
-			}
+				c.end(p)
+				p.conn.Close()
+				for range c.calls {
+					if err := within(t, failed); err == nil || errors.Is(err, driver.ErrNotApplied) || errors.Is(err, driver.ErrInvalid) {
+						t.Errorf("%v, want an unknown outcome", err)
+					}
+				}
+			})
 		})
 	}
 }
