@@ -185,7 +185,7 @@ func TestSingleLongPause(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	m := r.plain()
-	locks := []*dlm.Lock{r.take(m, "a", time.Second), r.take(m, "b", time.Second)}
+	locks := []*dlm.Lock{r.take(m, "a", expiringTTL), r.take(m, "b", expiringTTL)}
 	next := r.later(r.plain(), "a", time.Minute)
 	r.queued(r.backend(redislock.Options{}), "a", 1)
 	r.s.Pause()
@@ -319,7 +319,7 @@ func TestSingleBlackhole(t *testing.T) {
 			tt.opts.Addr = proxy.Addr()
 			var journal journal
 			m := r.manager(r.client(tt.opts), dlm.LockConfig{Observer: &journal}, redislock.Options{})
-			held := r.take(m, "held", 1500*time.Millisecond)
+			held := r.take(m, "held", expiringTTL)
 			freed := r.take(m, "freed", time.Hour)
 			waits := make(chan error, 1)
 			ctx, cancel := context.WithCancel(t.Context())
@@ -385,7 +385,7 @@ func TestSingleBlackholeAtClose(t *testing.T) {
 	r := newRig(t, nil)
 	proxy := servers.StartProxy(t, r.s.Addr())
 	m := r.manager(r.client(redis.Options{Addr: proxy.Addr(), ReadTimeout: -1, PoolSize: 2}), dlm.LockConfig{}, redislock.Options{})
-	l := r.take(m, "a", time.Second)
+	l := r.take(m, "a", expiringTTL)
 	proxy.Blackhole()
 	ended := make(chan error, 1)
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)

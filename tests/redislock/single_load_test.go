@@ -86,7 +86,7 @@ func TestSingleHolderCutOff(t *testing.T) {
 	r := newRig(t, nil)
 	proxy := servers.StartProxy(t, r.s.Addr())
 	dead := r.manager(r.client(redis.Options{Addr: proxy.Addr()}), dlm.LockConfig{}, redislock.Options{})
-	l := r.take(dead, "a", time.Second)
+	l := r.take(dead, "a", expiringTTL)
 	m := r.plain()
 	var waits []<-chan *dlm.Lock
 	for i := range 5 {
@@ -159,7 +159,7 @@ func TestSingleClientClosed(t *testing.T) {
 	r := newRig(t, nil)
 	client := r.client(redis.Options{})
 	m := r.manager(client, dlm.LockConfig{}, redislock.Options{LivenessWindow: time.Second})
-	held := r.take(m, "held", 1500*time.Millisecond)
+	held := r.take(m, "held", expiringTTL)
 	r.take(r.plain(), "a", time.Minute)
 	ended := make(chan error, 1)
 	go func() {

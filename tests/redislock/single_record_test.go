@@ -304,7 +304,7 @@ func TestSingleForeignAmongOthers(t *testing.T) {
 	}
 	var journal journal
 	m := r.manager(r.client(redis.Options{}), dlm.LockConfig{RenewInterval: 100 * time.Millisecond, Observer: &journal}, redislock.Options{})
-	bad := r.take(m, "bad", 1500*time.Millisecond)
+	bad := r.take(m, "bad", expiringTTL)
 	good := r.take(m, "good", time.Minute)
 	r.s.MustDo("SET", r.prefix+"{bad}", "x")
 	r.lossOf(bad)

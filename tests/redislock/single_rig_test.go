@@ -346,3 +346,7 @@ func (r *rig) held(locks ...*dlm.Lock) {
 		}
 	}
 }
+
+// expiringTTL is for a lock that must survive a test's setup on a busy machine,
+// and then expires while the test waits.
+const expiringTTL = 5 * time.Second
