@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
+	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
@@ -67,8 +68,12 @@ func (b *backend) createSchema(ctx context.Context) error {
 	if older := version >= 1 && version < SchemaVersion; !older && problemOf(err) != ProblemNoSchema {
 		return err
 	}
+	return b.applyWithRetries(ctx, upgradeLockTimeout)
+}
+
+func (b *backend) applyWithRetries(ctx context.Context, lockTimeout time.Duration) error {
 	for attempt := 1; ; attempt++ {
-		err := b.applySchema(ctx, upgradeLockTimeout)
+		err := b.applySchema(ctx, lockTimeout)
 		if attempt == upgradeAttempts || pgsql.State(err) != stateLockTimeout || task.Sleep(ctx, upgradePause) != nil {
 			return err
 		}
@@ -83,6 +88,26 @@ func (b *backend) refreshSchema(ctx context.Context) error {
 		}
 	}
 	return err
+}
+
+// requireRefresh is refreshSchema for an explicit request: it retries, and reports a refusal.
+func (b *backend) requireRefresh(ctx context.Context) error {
+	const skipped = "locks work, but the newer indexes and functions were not installed"
+	outdated, owned, err := b.opts.checkRevision(ctx, b.queryText)
+	if err != nil || !outdated {
+		return err
+	}
+	if !owned {
+		return problem(ProblemPermission, nil, "%s; use the role that owns %s", skipped, b.opts.name("meta"))
+	}
+	switch err := b.applyWithRetries(ctx, refreshLockTimeout); pgsql.State(err) {
+	case "":
+		return err
+	case stateLockTimeout:
+		return fmt.Errorf("%w: pglock: %s: a long transaction such as a backup blocks the tables; try again later", driver.ErrNotApplied, skipped)
+	default:
+		return fmt.Errorf("%s: %w", skipped, err)
+	}
 }
 
 // applySchema runs the schema in a transaction that excludes concurrent ones.

@@ -18,7 +18,8 @@ func (p *postgresURL) SQL(roles ...string) (string, error) {
 	return tables + grants, err
 }
 
-// Apply implements dlmurl.Schema.
+// Apply implements dlmurl.Schema. Unlike CreateSchema, it fails if it cannot install
+// newer indexes and function bodies. The roles get their permissions in any case.
 func (p *postgresURL) Apply(ctx context.Context, roles ...string) error {
 	grants, err := p.grantSQL(roles)
 	if err != nil {
@@ -29,13 +30,20 @@ func (p *postgresURL) Apply(ctx context.Context, roles ...string) error {
 		return err
 	}
 	defer pool.Close()
-	if err := CreateSchema(ctx, pool, &p.opts); err != nil || grants == "" {
+	b, err := New(pool, &p.opts)
+	if err != nil {
 		return err
 	}
-	if _, err := pool.Exec(ctx, grants); err != nil {
-		return fmt.Errorf("the tables exist, but granting permissions failed: %w", err)
+	defer b.Close()
+	if err := b.createSchema(ctx); err != nil {
+		return err
 	}
-	return nil
+	if grants != "" {
+		if _, err := pool.Exec(ctx, grants); err != nil {
+			return fmt.Errorf("the tables exist, but granting permissions failed: %w", err)
+		}
+	}
+	return b.requireRefresh(ctx)
 }
 
 func (p *postgresURL) grantSQL(roles []string) (string, error) {

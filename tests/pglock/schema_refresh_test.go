@@ -1,10 +1,14 @@
 package pglock_test
 
 import (
+	"errors"
+	"os"
 	"testing"
 	"time"
 
 	"github.com/go-dlm/dlm/backends/pglock"
+	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/driver"
 )
 
 // Renewals queue behind a schema change that waits for a backup. Every process start
@@ -28,4 +32,35 @@ func TestSchemaRefreshWaitsBriefly(t *testing.T) {
 	if timeout := time.Duration(*millis) * time.Millisecond; timeout == 0 || timeout > 100*time.Millisecond {
 		t.Errorf("lock_timeout is %v, want a limit of at most 100ms", timeout)
 	}
+}
+
+// `dlm schema apply` reports a refresh that it could not make. Programs still start.
+func TestSchemaApplyReportsSkippedRefresh(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, private)
+	r.s.MustDo("postgres", "drop index dlm.holds_key_expires; create role app login")
+	owner, app := r.s.URL("postgres"), r.s.URLFor("app", "", "postgres")
+	apply := func(url string, roles ...string) error {
+		store, err := dlmurl.Parse(url, os.LookupEnv)
+		r.Must(err)
+		return store.Schema.Apply(r.Ctx(), roles...)
+	}
+	backup := r.begin("lock table dlm.keys in access share mode")
+	err := apply(owner, "app")
+	if !errors.Is(err, driver.ErrNotApplied) {
+		t.Fatalf("got %v, want ErrNotApplied", err)
+	}
+	r.wantText(err.Error(), "not installed", "backup")
+	r.wantProblem(apply(app), pglock.ProblemPermission, "not installed", "role that owns")
+	for _, url := range []string{owner, app} {
+		b, err := dlmurl.OpenBackend(r.Ctx(), url+"&create_schema=true")
+		r.Must(err)
+		t.Cleanup(func() { b.Close() })
+		r.Granted(b, alone(url, "a"))
+	}
+
+	r.Must(backup.Rollback(t.Context()))
+	r.Must(apply(owner))
+	r.s.MustDo("postgres", "select 'dlm.holds_key_expires'::regclass")
+	r.Must(apply(app))
 }
