@@ -18,6 +18,8 @@ import (
 const (
 	poolerProbes       = 5
 	poolerProbeTimeout = 2 * time.Second
+	// poolerProbeAttempts keeps a single stall from passing for a full session pooler.
+	poolerProbeAttempts = 2
 )
 
 func (b *Backend) openSession(ctx context.Context, lostID int64) (*session, error) {
@@ -71,7 +73,18 @@ func (c *Config) checkServer(ctx context.Context, conn *pgx.Conn) error {
 // open, it has our server process or we get another. The probe can miss, and a session
 // pooler may have no room for it. Every request therefore also checks the session.
 func (c *Config) probePooler(ctx context.Context, query pgsql.Querier, pid int64) error {
-	probeCtx, cancel := context.WithTimeout(ctx, poolerProbeTimeout)
+	for range poolerProbeAttempts {
+		deadline := time.Now().Add(poolerProbeTimeout)
+		if err := c.compareSessions(ctx, query, pid, deadline); err != nil || time.Now().Before(deadline) {
+			return err
+		}
+	}
+	return nil
+}
+
+// compareSessions is one attempt of probePooler. The deadline applies to the second client.
+func (c *Config) compareSessions(ctx context.Context, query pgsql.Querier, pid int64, deadline time.Time) error {
+	probeCtx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 	other, err := pgsql.Dial(probeCtx, c.Pool)
 	if err != nil {
