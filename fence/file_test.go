@@ -263,7 +263,7 @@ func watch(t *testing.T, path string, stop <-chan struct{}) {
 		select {
 		case <-stop:
 			done = true
-		default:
+		case <-time.After(100 * time.Microsecond): // leaves the CPU to the writers
 		}
 		data, err := os.ReadFile(path)
 		if err != nil {

@@ -50,7 +50,9 @@ func (r resource) paused(t *testing.T) {
 		return m
 	}
 	take := func(m *dlm.Manager, key string, ttl time.Duration) *dlm.Lock {
-		l, err := m.AcquireLock(t.Context(), key, ttl)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		l, err := m.AcquireLock(ctx, key, ttl)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -70,7 +72,7 @@ func (r resource) paused(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			key := "payment:{42} " + c.name
 			// Without renewal a process is, to the store, one that has stopped.
-			first := take(open(&dlm.LockConfig{AutoRenew: dlm.Off}), key, c.ttl)
+			first := take(open(&dlm.LockConfig{AutoRenew: dlm.Off, MaxRetries: -1}), key, c.ttl)
 			if err := r.write(key, "first", first.Token); err != nil {
 				t.Fatal(err)
 			}

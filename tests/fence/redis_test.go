@@ -32,7 +32,7 @@ func readFile(t *testing.T, path string) string {
 // newClient returns a client of a server, or of a cluster if there are several.
 func newClient(t *testing.T, addrs ...string) redis.UniversalClient {
 	t.Helper()
-	client := redis.NewUniversalClient(&redis.UniversalOptions{Addrs: addrs})
+	client := redis.NewUniversalClient(&redis.UniversalOptions{Addrs: addrs, ReadTimeout: time.Minute}) // a retry would repeat a write
 	t.Cleanup(func() {
 		if err := client.Close(); err != nil {
 			t.Error(err)

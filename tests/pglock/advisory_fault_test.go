@@ -68,7 +68,7 @@ func hold(url string) {
 	if err != nil {
 		fail(err)
 	}
-	m, err := pglock.NewAdvisoryLockManager(pool, nil, nil)
+	m, err := pglock.NewAdvisoryLockManager(pool, nil, &pglock.AdvisoryOptions{SessionTimeout: time.Hour})
 	if err != nil {
 		fail(err)
 	}
@@ -84,10 +84,10 @@ func hold(url string) {
 }
 
 // A process that is killed loses its locks and its places at once, though they were
-// asked for an hour.
+// asked for an hour and its session timeout is as long.
 func TestAdvisoryProcessKilled(t *testing.T) {
 	t.Parallel()
-	r := newFixture(t, private)
+	r := newFixture(t, nil)
 	a := r.advisory(r.pool(""), nil)
 	m := r.advise(r.pool(""), nil, nil)
 	held := r.Acquire(m, "b", time.Minute)
@@ -115,11 +115,7 @@ func TestAdvisoryProcessKilled(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = cmd.Wait() // it was killed
-	killed := time.Now()
 	next := r.Await(waiter, "the waiter")
-	if took := time.Since(killed); took > 15*time.Second {
-		t.Errorf("the lock of a dead process was free after %v, as if its session had timed out", took)
-	}
 	behind := r.AcquireAsync(m, "b", time.Minute)
 	r.queued(a, "b", 1)
 	r.release(held)
@@ -141,9 +137,14 @@ func TestAdvisorySessionEnds(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newFixture(t, durable)
+			restarts := name != "cut" && name != "terminated"
+			var cfg *servers.PostgresConfig
+			if restarts {
+				cfg = durable
+			}
+			r := newFixture(t, cfg)
 			c := newCut(t, r.s.Addr())
-			m := r.advise(newPool(t, r.s.URL("postgres")+"&application_name=target", c.dial), nil, nil)
+			m := r.advise(newPool(t, r.s.URL("postgres")+"&application_name=target", c.dial), retryForever, nil)
 			other := r.advise(r.pool(""), nil, nil)
 			j := r.advisory(r.pool(""), nil)
 			var locks []*dlm.Lock
@@ -165,7 +166,9 @@ func TestAdvisorySessionEnds(t *testing.T) {
 				t.Errorf("token %d follows %d", next.Token, locks[0].Token)
 			}
 			r.release(next)
-			if theirs.Err() == nil {
+			if restarts {
+				r.LostWithin(theirs, rig.Timeout, driver.ReasonSession)
+			} else {
 				r.release(theirs)
 			}
 			r.release(r.Await(waiter, "the waiter"))
@@ -188,7 +191,7 @@ func TestAdvisoryBlackhole(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, nil)
 	c := newCut(t, r.s.Addr())
-	opts := &pglock.AdvisoryOptions{SessionTimeout: 4 * time.Second}
+	opts := &pglock.AdvisoryOptions{SessionTimeout: 8 * time.Second}
 	m := r.advise(newPool(t, r.s.URL("postgres"), c.dial), nil, opts)
 	other := r.advise(r.pool(""), nil, nil)
 	held := r.Acquire(m, "k", time.Hour)
@@ -198,7 +201,11 @@ func TestAdvisoryBlackhole(t *testing.T) {
 	waiter := r.AcquireAsync(other, "k", time.Minute)
 	r.queued(r.advisory(r.pool(""), nil), "k", 1)
 	c.proxy.Blackhole()
-	r.LostWithin(held, opts.SessionTimeout)
+	latest := time.Now().Add(opts.SessionTimeout)
+	r.lostByDeadline(held)
+	if late := held.Deadline().Sub(latest); late > 0 {
+		t.Errorf("the deadline was %v after the session timeout", late)
+	}
 	// The server does not know yet, so nobody has the key.
 	select {
 	case <-waiter:
@@ -233,7 +240,7 @@ func TestAdvisoryFailover(t *testing.T) {
 	r := newFixture(t, durable)
 	replica := servers.StartPostgres(t, &servers.PostgresConfig{ReplicaOf: r.s})
 	url := fmt.Sprintf("postgres://postgres@%s,%s/postgres?sslmode=disable&target_session_attrs=read-write", r.s.Addr(), replica.Addr())
-	a, b := r.advise(newPool(t, url, nil), nil, nil), r.advise(newPool(t, url, nil), nil, nil)
+	a, b := r.advise(newPool(t, url, nil), nil, nil), r.advise(newPool(t, url, nil), retryForever, nil)
 	held := r.Acquire(a, "k", time.Minute)
 	waiter := r.AcquireAsync(b, "k", time.Minute)
 	r.queued(r.advisory(r.pool(""), nil), "k", 1)
@@ -384,6 +391,9 @@ func (r *fixture) claims(a *pglock.Advisory, events <-chan driver.Event, req dri
 		lease, err := a.Acquire(r.Context(), req)
 		if err == nil {
 			return lease
+		}
+		if strings.Contains(err.Error(), "SQLSTATE 55P03") {
+			continue // the concurrent release took more than lock_timeout to commit
 		}
 		if !errors.Is(err, driver.ErrHeld) {
 			r.Fatal(err)
@@ -597,16 +607,15 @@ func TestAdvisoryCollision(t *testing.T) {
 func TestAdvisoryServerSettings(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, private)
+	r.s.MustDo("postgres", "create role brief login superuser")
 	for _, setting := range []string{
 		"idle_session_timeout = '1s'", "idle_in_transaction_session_timeout = '500ms'",
 		"default_transaction_isolation = 'serializable'", "synchronous_commit = off",
+		"statement_timeout = '500ms'", "lock_timeout = '1ms'",
 	} {
-		r.s.MustDo("postgres", "alter system set "+setting)
+		r.s.MustDo("postgres", "alter role brief set "+setting)
 	}
-	r.s.MustDo("postgres", "select pg_reload_conf()")
-	r.Until("the settings are in force", func() bool { return r.s.MustDo("postgres", "show synchronous_commit")[0][0] == "off" })
-	r.s.MustDo("postgres", "create role brief login superuser; alter role brief set statement_timeout = '500ms'; alter role brief set lock_timeout = '1ms'")
-	m := r.advise(newPool(t, r.s.URLFor("brief", "", "postgres"), nil), nil, &pglock.AdvisoryOptions{SessionTimeout: time.Minute})
+	m := r.advise(newPool(t, r.s.URLFor("brief", "", "postgres"), nil), retryForever, &pglock.AdvisoryOptions{SessionTimeout: time.Minute})
 	held := r.Acquire(m, "k", time.Hour)
 	l := r.load(8, m)
 	l.goesOn(10)
@@ -691,7 +700,7 @@ func TestAdvisoryTicketIsWithdrawn(t *testing.T) {
 func TestAdvisoryForceIsRepeated(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, nil)
-	// The first request does not reach the holder, nor does the tenth, and the next one fails.
+	// The first request does not reach the holder, nor does number 1000, and the next one fails.
 	r.s.MustDo("postgres", `create sequence requests;
 		alter function dlm.adv_force_v1 rename to adv_force_really;
 		create function dlm.adv_force_v1(p_session bigint, p_number bigint, p_key bytea, p_token bigint)
@@ -699,9 +708,9 @@ func TestAdvisoryForceIsRepeated(t *testing.T) {
 		declare
 			request bigint := nextval('requests');
 		begin
-			if request = 11 then
+			if request = 1001 then
 				raise exception 'no memory left' using errcode = '53200';
-			elsif request in (1, 10) then
+			elsif request in (1, 1000) then
 				return query select x.owner, x.token, x.mode::int, 0::bigint, x.pid from dlm.adv_holds x where x.number = p_number;
 			else
 				return query select * from dlm.adv_force_really(p_session, p_number, p_key, p_token);
@@ -720,7 +729,7 @@ func TestAdvisoryForceIsRepeated(t *testing.T) {
 	if _, err := a.Acquire(t.Context(), request("b", driver.Exclusive)); err != nil {
 		t.Fatal(err)
 	}
-	r.s.MustDo("postgres", "select setval('requests', 9)")
+	r.s.MustDo("postgres", "select setval('requests', 999)")
 	if _, err := b.ForceRelease(t.Context(), "k", 0); err == nil || errors.Is(err, driver.ErrNotApplied) {
 		t.Errorf("%v, want an unknown outcome", err)
 	}

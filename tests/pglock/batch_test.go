@@ -37,12 +37,12 @@ var crowds = []struct {
 	name string
 	open func(r *fixture) (driver.Backend, error)
 }{
-	{"pool", func(r *fixture) (driver.Backend, error) { return pglock.New(r.pool("&pool_max_conns=1"), nil) }},
+	{"pool", func(r *fixture) (driver.Backend, error) { return pglock.New(r.pool("&pool_max_conns=1"), longTickets) }},
 	{"serializable", func(r *fixture) (driver.Backend, error) {
-		return pglock.New(r.pool("&pool_max_conns=1&default_transaction_isolation=serializable"), nil)
+		return pglock.New(r.pool("&pool_max_conns=1&default_transaction_isolation=serializable"), longTickets)
 	}},
 	{"no prepared statements", func(r *fixture) (driver.Backend, error) {
-		return pglock.New(r.pool("&pool_max_conns=1&default_query_exec_mode=exec"), nil)
+		return pglock.New(r.pool("&pool_max_conns=1&default_query_exec_mode=exec"), longTickets)
 	}},
 	{"database/sql", func(r *fixture) (driver.Backend, error) {
 		db, err := sql.Open("pgx", r.s.URL("postgres"))
@@ -51,7 +51,7 @@ var crowds = []struct {
 		}
 		db.SetMaxOpenConns(1)
 		r.Cleanup(func() { db.Close() })
-		return pglock.NewDB(db, nil)
+		return pglock.NewDB(db, longTickets)
 	}},
 }
 
@@ -60,6 +60,7 @@ func eachCrowd(t *testing.T, run func(c *crowd)) {
 	t.Helper()
 	t.Parallel()
 	r := newFixture(t, nil)
+	r.disableLockTimeout()
 	for _, kind := range longtest.Pick(crowds[:1], crowds) {
 		t.Run(kind.name, func(t *testing.T) {
 			r := fixtureOn(t, r.s)
@@ -132,6 +133,12 @@ func (c *crowd) locked(where string) (unlock func()) {
 // few of them wait for each other.
 func (c *crowd) meet(calls ...func()) {
 	c.Helper()
+	c.meetThen(func() {}, calls...)
+}
+
+// meetThen is meet, but runs then before it frees the connection.
+func (c *crowd) meetThen(then func(), calls ...func()) {
+	c.Helper()
 	unlock := c.locked("'gate'")
 	defer unlock()
 	var wg sync.WaitGroup
@@ -140,7 +147,7 @@ func (c *crowd) meet(calls ...func()) {
 			c.Error(err)
 		}
 	})
-	c.Until("the connection is held up", func() bool { return c.blocked() > 0 })
+	c.awaitBlocked()
 	var begun sync.WaitGroup
 	for _, call := range calls {
 		begun.Add(1)
@@ -150,18 +157,9 @@ func (c *crowd) meet(calls ...func()) {
 		})
 	}
 	begun.Wait()
+	then()
 	unlock()
 	wg.Wait()
-}
-
-// blocked is how many sessions wait for others.
-func (c *crowd) blocked() int {
-	c.Helper()
-	n, err := strconv.Atoi(c.s.MustDo("postgres", "select count(*) from pg_stat_activity where wait_event_type = 'Lock'")[0][0])
-	if err != nil {
-		c.Fatal(err)
-	}
-	return n
 }
 
 // writers is how many transactions have written the rows of keys last.
@@ -541,7 +539,7 @@ func TestBatchesHangingDial(t *testing.T) {
 	short, cancel := context.WithCancel(t.Context())
 	waiting := make(chan int64)
 	go func() { waiting <- burst(short, "during", 10) }()
-	r.Until("connections are being made", func() bool { return pool.Stat().ConstructingConns() > 0 })
+	r.Until("all other connections are being made", func() bool { return pool.Stat().ConstructingConns() == pool.Stat().MaxConns()-idle })
 	for _, conn := range conns {
 		conn.Release()
 	}
@@ -573,8 +571,7 @@ func TestBatchesGivenUp(t *testing.T) {
 				}
 			})
 		}
-		calls = append(calls, cancel)
-		c.meet(calls...)
+		c.meetThen(cancel, calls...)
 		if unsent == 0 {
 			c.Error("none was taken back")
 		}

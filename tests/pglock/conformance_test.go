@@ -91,7 +91,7 @@ func newPool(tb testing.TB, url string, dial pgconnDial) *pgxpool.Pool {
 	if dial != nil {
 		config.ConnConfig.DialFunc = dial
 	} else if config.ConnConfig.ConnectTimeout == 0 {
-		config.ConnConfig.ConnectTimeout = 5 * time.Second
+		config.ConnConfig.ConnectTimeout = rig.Timeout
 	}
 	pool, err := pgxpool.NewWithConfig(context.Background(), config)
 	if err != nil {

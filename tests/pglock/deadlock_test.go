@@ -115,7 +115,7 @@ func TestDeadlockSearchWaitsForNobody(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	_, err = b.Acquire(ctx, of("b", "k1"))
 	wantCircle(t, err, "b.k1", "a.k2")

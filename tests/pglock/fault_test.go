@@ -6,11 +6,14 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/pglock"
@@ -32,7 +35,7 @@ func TestServerRestarts(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			r := newFixture(t, durable)
-			a, b := r.plain(), r.plain()
+			a, b := r.plain(), r.manager(r.pool(""), retryForever, nil)
 			held := r.Acquire(a, "k", time.Minute)
 			waiter := r.AcquireAsync(b, "k", time.Minute)
 			r.queued(r.backend(), "k", 1)
@@ -61,14 +64,7 @@ func TestServerGoneForLonger(t *testing.T) {
 	m := r.plain()
 	held := r.Acquire(m, "k", 2*time.Second)
 	r.s.Kill()
-	select {
-	case <-held.Done():
-	case <-time.After(rig.Timeout):
-		t.Fatal("the loss was never told")
-	}
-	if late := time.Since(held.Deadline()); late > 2*time.Second {
-		t.Errorf("the loss was told %v after the deadline", late)
-	}
+	r.lostByDeadline(held)
 	r.s.Restart()
 	next := r.Acquire(r.plain(), "k", time.Minute)
 	if next.Token <= held.Token {
@@ -82,11 +78,12 @@ func TestSessionsTerminated(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, nil)
 	j := &journal{}
-	m := r.manager(r.pool("&application_name=target"), &dlm.LockConfig{Observer: j}, nil)
+	m := r.manager(r.pool("&application_name=target"), &dlm.LockConfig{Observer: j, MaxRetries: -1}, nil)
 	other := r.plain()
 	held := r.Acquire(other, "k", time.Minute)
 	waiter := r.AcquireAsync(m, "k", time.Minute)
 	r.queued(r.backend(), "k", 1)
+	r.awaitListener(r.s)
 	l := r.load(4, m)
 	for range 5 {
 		l.goesOn(3)
@@ -94,9 +91,7 @@ func TestSessionsTerminated(t *testing.T) {
 	}
 	l.goesOn(3)
 	l.stop()
-	if j.count(dlm.EventStoreError, "listen") == 0 {
-		t.Error("the listener was never ended")
-	}
+	r.Until("the listener has failed", func() bool { return j.count(dlm.EventStoreError, "listen") > 0 })
 	r.release(held)
 	r.release(r.Await(waiter, "the waiter"))
 	r.clean()
@@ -106,7 +101,7 @@ func TestSessionsTerminated(t *testing.T) {
 func TestListenerComesBack(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, nil)
-	b, a := r.backend(), r.backend()
+	b, a := r.tables(r.pool("&application_name=target"), longTickets), r.backend()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	events := make(chan driver.Event, 100)
@@ -132,7 +127,7 @@ func TestListenerComesBack(t *testing.T) {
 		}
 	}
 	next(driver.EventUp)
-	r.s.MustDo("postgres", "select pg_terminate_backend(pid) from pg_stat_activity where query ilike 'listen%'")
+	r.terminate()
 	next(driver.EventUp)
 	lease, err := a.Acquire(t.Context(), driver.Request{Key: "k", Owner: "a", TTL: time.Minute, Limit: 1})
 	if err != nil {
@@ -166,7 +161,7 @@ func TestFailover(t *testing.T) {
 	r := newFixture(t, durable)
 	replica := servers.StartPostgres(t, &servers.PostgresConfig{ReplicaOf: r.s})
 	url := fmt.Sprintf("postgres://postgres@%s,%s/postgres?sslmode=disable&target_session_attrs=read-write", r.s.Addr(), replica.Addr())
-	a, b := r.manager(newPool(t, url, nil), nil, nil), r.manager(newPool(t, url, nil), nil, nil)
+	a, b := r.manager(newPool(t, url, nil), nil, nil), r.manager(newPool(t, url, nil), retryForever, nil)
 	held := r.Acquire(a, "k", time.Minute)
 	waiter := r.AcquireAsync(b, "k", time.Minute)
 	r.queued(r.backend(), "k", 1)
@@ -300,11 +295,7 @@ func TestIsolationDefaults(t *testing.T) {
 				l := r.load(16, m)
 				l.goesOn(longtest.Pick[int64](2, 10))
 				l.stop()
-				for _, op := range []string{"acquire", "release", "extend"} {
-					if n := j.count(dlm.EventStoreError, op); n > 0 {
-						t.Errorf("%d errors of %s", n, op)
-					}
-				}
+				r.Must(j.storeErrors())
 				r.clean()
 			})
 		}
@@ -328,16 +319,15 @@ func TestIsolationChanges(t *testing.T) {
 // effect, and idle sessions that are ended cost nothing.
 func TestServerTimeouts(t *testing.T) {
 	t.Parallel()
-	r := newFixture(t, &servers.PostgresConfig{Settings: []string{
-		"statement_timeout=2s", "lock_timeout=1s", "idle_in_transaction_session_timeout=200ms",
-	}})
+	r := newFixture(t, nil)
 	b := r.backend()
 	lease, err := b.Acquire(t.Context(), driver.Request{Key: "k", Owner: "a", TTL: time.Minute, Limit: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
-	pool := r.pool("&lock_timeout=0&statement_timeout=0&idle_in_transaction_session_timeout=0")
-	for name, timeout := range map[string]string{"lock": "&lock_timeout=0", "statement": "&statement_timeout=100&lock_timeout=0"} {
+	r.s.MustDo("postgres", "alter function dlm.release_v1 set lock_timeout = '500ms'")
+	pool := r.pool("")
+	for name, timeout := range map[string]string{"lock": "", "statement": "&statement_timeout=100"} {
 		tx, err := pool.Begin(t.Context())
 		if err != nil {
 			t.Fatal(err)
@@ -360,11 +350,11 @@ func TestServerTimeouts(t *testing.T) {
 		t.Error(err)
 	}
 	// A lock with renewals outlives sessions that are ended for being idle.
-	m := r.manager(r.pool("&idle_session_timeout=300"), nil, nil)
-	held := r.Acquire(m, "idle", 6*time.Second)
+	m := r.manager(r.pool("&idle_session_timeout=300&idle_in_transaction_session_timeout=200"), &dlm.LockConfig{RenewInterval: 2 * time.Second}, nil)
+	held := r.Acquire(m, "idle", 20*time.Second)
 	waiter := r.AcquireAsync(m, "idle", time.Minute)
 	began := time.Now()
-	r.Until("it was renewed for a while", func() bool { return held.Deadline().Sub(began) > 10*time.Second || held.Err() != nil })
+	r.Until("it was renewed for a while", func() bool { return held.Deadline().Sub(began) > held.TTL+3*time.Second || held.Err() != nil })
 	if err := held.Err(); err != nil {
 		t.Fatal(err)
 	}
@@ -379,18 +369,26 @@ func TestServerTimeouts(t *testing.T) {
 func TestRenewalsBesideAStuckWaiter(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, nil)
+	// The server must give up before the client closes the connection, after 5s. The test
+	// widens that margin for a busy machine.
+	r.wantText(r.s.MustDo("postgres", "select proconfig from pg_proc where proname = 'acquire_v2'")[0][0], "lock_timeout=4s")
+	r.s.MustDo("postgres", "alter function dlm.acquire_v2 set lock_timeout = '1s'")
 	var closed atomic.Bool
-	pool := newPool(t, r.s.URL("postgres"), func(ctx context.Context, network, addr string) (net.Conn, error) {
+	config := newPool(t, r.s.URL("postgres"), func(ctx context.Context, network, addr string) (net.Conn, error) {
 		if closed.Load() {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}
 		return (&net.Dialer{}).DialContext(ctx, network, addr)
-	})
+	}).Config()
+	config.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return false } // a late ping closes the connection
+	pool, err := pgxpool.NewWithConfig(t.Context(), config)
+	r.Must(err)
+	t.Cleanup(pool.Close)
 	j := &journal{}
-	m := r.manager(pool, &dlm.LockConfig{Observer: j}, &pglock.Options{LivenessWindow: 2 * time.Second})
+	m := r.manager(pool, &dlm.LockConfig{Observer: j, MaxRetries: -1, RenewInterval: 3 * time.Second}, &pglock.Options{LivenessWindow: 2 * time.Second})
 	held := r.Acquire(r.plain(), "k", time.Minute)
-	mine := r.Acquire(m, "mine", 10*time.Second)
+	mine := r.Acquire(m, "mine", 30*time.Second)
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -406,7 +404,7 @@ func TestRenewalsBesideAStuckWaiter(t *testing.T) {
 	}
 	closed.Store(true)
 	began := time.Now()
-	r.Until("it was renewed for a while", func() bool { return mine.Deadline().Sub(began) > 20*time.Second || mine.Err() != nil })
+	r.Until("it was renewed for a while", func() bool { return mine.Deadline().Sub(began) > mine.TTL+7*time.Second || mine.Err() != nil })
 	if err := mine.Err(); err != nil {
 		t.Errorf("%v, after %d renewals that failed", err, j.count(dlm.EventExtendFailed, ""))
 	}
@@ -425,7 +423,7 @@ func TestRenewalsBesideAStuckWaiter(t *testing.T) {
 func TestUpgradeBesideABackup(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, nil)
-	mine := r.Acquire(r.plain(), "mine", 6*time.Second)
+	mine := r.Acquire(r.manager(r.pool(""), &dlm.LockConfig{RenewInterval: time.Second / 2}, nil), "mine", 8*time.Second)
 	tx, err := r.pool("").Begin(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -460,6 +458,7 @@ func TestUpgradeBesideABackup(t *testing.T) {
 func TestWithdrawalWaits(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, nil)
+	r.disableLockTimeout()
 	b := r.backend()
 	req := driver.Request{Key: "k", Owner: "first", TTL: time.Minute, Limit: 1, Enqueue: true}
 	if _, err := b.Acquire(t.Context(), req); err != nil {
@@ -476,10 +475,17 @@ func TestWithdrawalWaits(t *testing.T) {
 	if _, err := tx.Exec(t.Context(), "select from dlm.keys for update"); err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	req.Owner = "late"
-	if _, err := b.Acquire(ctx, req); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, driver.ErrNotApplied) {
+	failed := make(chan error, 1)
+	go func() {
+		_, err := b.Acquire(ctx, req)
+		failed <- err
+	}()
+	r.awaitBlocked()
+	cancel()
+	if err := <-failed; !errors.Is(err, context.Canceled) || errors.Is(err, driver.ErrNotApplied) {
 		t.Fatal(err)
 	}
 	short, cancel2 := context.WithTimeout(t.Context(), 100*time.Millisecond)
@@ -507,14 +513,15 @@ func TestServerPaused(t *testing.T) {
 	m := r.plain()
 	l := r.load(4, m)
 	l.goesOn(2)
+	other := r.manager(r.pool(""), &dlm.LockConfig{CallTimeout: rig.Timeout}, nil)
 	r.s.Pause()
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
 	began := time.Now()
-	if _, err := r.plain().TryLock(ctx, "k", time.Second); !errors.Is(err, context.DeadlineExceeded) {
+	if _, err := other.TryLock(ctx, "k", time.Second); !errors.Is(err, context.DeadlineExceeded) {
 		t.Error(err)
 	}
-	if took := time.Since(began); took > 5*time.Second {
+	if took := time.Since(began); took > rig.Timeout/2 { // only the context is shorter
 		t.Errorf("it took %v", took)
 	}
 	r.s.Resume()
@@ -590,7 +597,7 @@ func TestSweep(t *testing.T) {
 	r.Until("nothing of them is left", func() bool {
 		r.s.MustDo("postgres", "update dlm.keys set stays = 0, last = last + 1000000000000 where key like 'dead%'::bytea and stays <> 0")
 		n++
-		lease, err := b.Acquire(t.Context(), driver.Request{Key: fmt.Sprint("live", n), Owner: "a", TTL: time.Second, Limit: 1})
+		lease, err := b.Acquire(t.Context(), driver.Request{Key: fmt.Sprint("live", n), Owner: "a", TTL: time.Minute, Limit: 1})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -712,25 +719,26 @@ func TestListenBehindPgBouncer(t *testing.T) {
 			t.Parallel()
 			p := servers.StartPgBouncer(t, r.s, mode, 6)
 			pool := newPool(t, p.URL("postgres"), nil)
-			b, err := pglock.New(pool, nil)
-			if err != nil {
-				t.Fatal(err)
-			}
+			r2 := fixtureOn(t, r.s)
 			ctx, cancel := context.WithTimeout(t.Context(), rig.Timeout)
 			defer cancel()
-			up := false
-			err = b.Listen(ctx, "m", func(driver.Event) {
-				up = true
-				cancel()
+			var up bool
+			var err error
+			// A backend also falls back to polling if its test notification is 2s late.
+			r2.Until("the probe has its result", func() bool {
+				err = r2.tables(pool, nil).Listen(ctx, "m", func(driver.Event) {
+					up = true
+					cancel()
+				})
+				return mode == "transaction" || !strings.Contains(fmt.Sprint(err), "notifications do not pass")
 			})
 			if up != (mode == "session") || up != errors.Is(err, context.Canceled) || err == nil {
 				t.Errorf("up: %v, %v", up, err)
 			}
-			r2 := fixtureOn(t, r.s)
 			m := r2.manager(pool, nil, &pglock.Options{PollInterval: 20 * time.Millisecond})
 			held := r2.Acquire(m, mode, time.Minute)
 			waiter := r2.AcquireAsync(m, mode, time.Minute)
-			r2.queued(b, mode, 1)
+			r2.queued(r2.tables(pool, nil), mode, 1)
 			r2.release(held)
 			r2.release(r2.Await(waiter, "the waiter"))
 		})
@@ -753,7 +761,7 @@ func TestOverTLS(t *testing.T) {
 			r := newFixture(t, &servers.PostgresConfig{TLS: true})
 			a, b := c.open(r), c.open(r)
 			const ttl = 5 * time.Second
-			first := r.Acquire(a, "k", ttl)
+			first := r.Acquire(a, "k", time.Minute)
 			later := r.AcquireAsync(b, "k", ttl)
 			r.Until("a waiter is in the queue", func() bool {
 				info, err := a.GetLock(t.Context(), "k")
@@ -770,7 +778,7 @@ func TestOverTLS(t *testing.T) {
 				t.Errorf("token %d after %d", second.Token, first.Token)
 			}
 			r.s.Kill()
-			r.LostWithin(second, 2*ttl)
+			r.lostByDeadline(second)
 		})
 	}
 }

@@ -307,7 +307,7 @@ func TestOptions(t *testing.T) {
 // Two transactions that lock the same key follow each other.
 func TestLockTx(t *testing.T) {
 	t.Parallel()
-	s := servers.StartPostgres(t, nil)
+	s := serverFor(t, nil)
 	pool := newPool(t, s.URL("postgres"), nil)
 	s.MustDo("postgres", "create table counter as select 0 as n")
 	var wg sync.WaitGroup

@@ -72,16 +72,7 @@ func TestAdvisoryCrowd(t *testing.T) {
 	cancel()
 	wg.Wait()
 	r.unlocked(2)
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	for _, e := range j.events {
-		// On a busy machine a call may take longer than its caller waits. It is made good, see
-		// above.
-		late := errors.Is(e.Err, context.DeadlineExceeded)
-		if e.Kind == dlm.EventStoreError && !errors.Is(e.Err, context.Canceled) && !late {
-			t.Errorf("%s: %v after %v", e.Op, e.Err, e.Duration)
-		}
-	}
+	r.Must(j.storeErrors())
 }
 
 // The tables are brought up to date while locks are taken, and no call fails by that.

@@ -27,10 +27,8 @@ func TestAdvisoryTokensAfterCrash(t *testing.T) {
 	for _, drawn := range []int{1, 33*400 + 1} { // below and above the session's ceiling
 		a := r.advisory(r.pool(""), nil)
 		warmUp(t, a)
-		walWriter, err := strconv.Atoi(r.s.MustDo("postgres", "select pid from pg_stat_activity where backend_type = 'walwriter'")[0][0])
-		r.Must(err)
 		r.s.MustDo("postgres", "checkpoint")
-		r.s.PauseSession(walWriter)
+		r.pauseWALWriter()
 		r.begin(fmt.Sprintf("select count(nextval('dlm.adv_numbers')) from generate_series(1, %d)", drawn))
 		var last driver.Lease
 		for range 5 {
@@ -47,6 +45,26 @@ func TestAdvisoryTokensAfterCrash(t *testing.T) {
 	}
 }
 
+// pauseWALWriter stops the WAL writer while it is idle, and so holds no lock.
+func (r *fixture) pauseWALWriter() {
+	r.Helper()
+	const query = "select pid, wait_event_type from pg_stat_activity where backend_type = 'walwriter'"
+	r.Until("the WAL writer is idle", func() bool {
+		rows := r.s.MustDo("postgres", query)
+		if len(rows) == 0 {
+			return false
+		}
+		pid, err := strconv.Atoi(rows[0][0])
+		r.Must(err)
+		resume := r.s.PauseSession(pid)
+		idle := r.s.MustDo("postgres", query)[0][1] == "Activity"
+		if !idle {
+			resume()
+		}
+		return idle
+	})
+}
+
 // The old primary turns read-only and keeps its connections. Locks in tables survive.
 // Advisory locks are lost, because they exclude nobody on the new primary.
 func TestSwitchover(t *testing.T) {
@@ -55,7 +73,7 @@ func TestSwitchover(t *testing.T) {
 	replica := servers.StartPostgres(t, &servers.PostgresConfig{ReplicaOf: r.s, Durable: true})
 	both := fmt.Sprintf("postgres://postgres@%s,%s/postgres?sslmode=disable&target_session_attrs=read-write", r.s.Addr(), replica.Addr())
 	pool := newPool(t, both, nil)
-	tables, advisory := r.manager(pool, nil, nil), r.advise(pool, nil, nil)
+	tables, advisory := r.manager(pool, retryForever, nil), r.advise(pool, nil, nil)
 	overPgx := r.Acquire(tables, "pgx", time.Minute)
 	overSQL := r.Acquire(r.Manage(r.sqlBackend(r.openDB(both, 4), nil), nil), "sql", time.Minute)
 	inSession := r.Acquire(advisory, "advisory", time.Minute)
@@ -107,10 +125,15 @@ func TestLateRequestIsSkipped(t *testing.T) {
 	stalled := newCut(t, r.s.Addr())
 	config := r.pool("").Config()
 	config.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return false }
+	var onWrite atomic.Pointer[context.CancelFunc]
+	dial := dialOnce(func(ctx context.Context, network, addr string) (net.Conn, error) {
+		conn, err := stalled.dial(ctx, network, addr)
+		return writeCanceler{conn, &onWrite}, err
+	})
 	var dials atomic.Int64
 	config.BeforeConnect = func(_ context.Context, c *pgx.ConnConfig) error {
 		if dials.Add(1) == 1 {
-			c.DialFunc, c.RuntimeParams["application_name"] = dialOnce(stalled.dial), "stalled"
+			c.DialFunc, c.RuntimeParams["application_name"] = dial, "stalled"
 		}
 		return nil
 	}
@@ -121,8 +144,9 @@ func TestLateRequestIsSkipped(t *testing.T) {
 	r.Granted(b, alone("prepare", "a"))
 
 	stalled.proxy.Hold(servers.Up)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+	onWrite.Store(&cancel)
 	if _, err := b.Acquire(ctx, alone("k", "late")); err == nil || errors.Is(err, driver.ErrNotApplied) {
 		t.Fatalf("got %v, want an unknown outcome", err)
 	}
@@ -181,10 +205,12 @@ func TestStoppedServerIsUnreachable(t *testing.T) {
 	}
 	r.s.Stop(syscall.SIGINT)
 	for _, b := range all {
-		for range 8 { // the last calls in advisory mode time out during the reconnect backoff
-			ctx, cancel := context.WithTimeout(t.Context(), 900*time.Millisecond)
+		contexts := []context.Context{r.Ctx(), r.Ctx(), r.Ctx(), r.Ctx()}
+		if b.Properties().SessionLeases {
+			contexts = append(contexts, cancelOnWait(t.Context())) // ends during the reconnect backoff
+		}
+		for _, ctx := range contexts {
 			_, err := b.Acquire(ctx, alone("k", "a"))
-			cancel()
 			if !errors.As(err, new(*driver.UnreachableError)) && !errors.As(err, new(*net.OpError)) {
 				t.Errorf("%T: got %v, want an unreachable store", b, err)
 			}

@@ -27,8 +27,9 @@ func TestRenewalWithBusyPool(t *testing.T) {
 	const ttl = 6 * time.Second
 	pool := r.pool("&pool_max_conns=4&application_name=busy")
 	db := r.openDB(r.s.URL("postgres"), 4)
-	overPgx := r.manager(pool, nil, nil)
-	overSQL := r.Manage(r.sqlBackend(db, r.openDB(r.s.URL("postgres"), 1)), nil)
+	cfg := &dlm.LockConfig{RenewInterval: time.Second / 2}
+	overPgx := r.manager(pool, cfg, nil)
+	overSQL := r.Manage(r.sqlBackend(db, r.openDB(r.s.URL("postgres"), 1)), cfg)
 	var locks []*dlm.Lock
 	var finish []func()
 	endJobs := sync.OnceFunc(func() {
@@ -66,9 +67,7 @@ func TestRenewalWithoutRenewalDB(t *testing.T) {
 	conn, err := db.Conn(t.Context())
 	r.Must(err)
 	defer conn.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-	defer cancel()
-	r.wantText(fmt.Sprint(renew(ctx, b, lease)), "waiting for a connection", "Options.RenewalDB")
+	r.wantText(fmt.Sprint(renew(cancelOnWait(t.Context()), b, lease)), "waiting for a connection", "Options.RenewalDB")
 	if _, err := pglock.NewDB(db, &pglock.Options{RenewalDB: db}); !errors.Is(err, driver.ErrInvalid) {
 		t.Errorf("the same handle twice: got %v, want ErrInvalid", err)
 	}

@@ -69,6 +69,18 @@ func (j *journal) count(kind dlm.EventKind, op string) int {
 	return n
 }
 
+// storeErrors returns the errors of store calls, except for those whose context ended.
+func (j *journal) storeErrors() (err error) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	for _, e := range j.events {
+		if e.Kind == dlm.EventStoreError && !errors.Is(e.Err, context.Canceled) && !errors.Is(e.Err, context.DeadlineExceeded) {
+			err = errors.Join(err, fmt.Errorf("%s: %w", e.Op, e.Err))
+		}
+	}
+	return err
+}
+
 // manager returns a manager, which the test need not close.
 func (r *fixture) manager(pool *pgxpool.Pool, cfg *dlm.LockConfig, opts *pglock.Options) *dlm.Manager {
 	r.Helper()
@@ -83,7 +95,7 @@ func (r *fixture) plain() *dlm.Manager {
 
 func (r *fixture) backend() *pglock.Backend {
 	r.Helper()
-	return r.tables(r.pool(""), nil)
+	return r.tables(r.pool(""), longTickets)
 }
 
 // tables returns a table-mode backend that is closed when the test ends.

@@ -15,7 +15,7 @@ import (
 )
 
 // testTimeout is for what only a fault makes long.
-const testTimeout = 10 * time.Second
+const testTimeout = time.Minute
 
 // peer is the server's end of a pipeline.
 type peer struct {

@@ -172,6 +172,10 @@ func TestReleaseIsRefused(t *testing.T) {
 // A batch of releases that reaches another session has an unknown outcome.
 func TestReleaseInAnotherSession(t *testing.T) {
 	t.Parallel()
+	synctest.Test(t, testReleaseInAnotherSession)
+}
+
+func testReleaseInAnotherSession(t *testing.T) {
 	p := newPeer(t)
 	a := p.backend()
 	const count = 5
@@ -179,6 +183,7 @@ func TestReleaseInAnotherSession(t *testing.T) {
 	for i := range count {
 		lease := hold(t, a, fmt.Sprint(i), int64(i+1))
 		go func() { answers <- a.Release(t.Context(), lease) }()
+		synctest.Wait() // so that the later calls form one batch
 	}
 	alone := 0
 	for p.takes(1)[0] != string(stDeleteMany) { // what is not answered holds up the others for a moment only
