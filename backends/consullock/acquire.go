@@ -29,9 +29,10 @@ func (b *Backend) Acquire(ctx context.Context, req driver.Request) (lease driver
 	if err := b.ready(ctx); err != nil {
 		return lease, err
 	}
-	a := acquisition{req: req, kind: tickets.Kind{Mode: req.Mode, Limit: req.Limit}, start: time.Now()}
-	err = b.update(ctx, req.Key, req.Owner, func(e *entry) (err error) {
-		a.entry = e
+	e := b.retain(req.Key, req.Owner)
+	defer e.leave()
+	a := acquisition{entry: e, req: req, kind: tickets.Kind{Mode: req.Mode, Limit: req.Limit}, start: time.Now()}
+	err = e.update(ctx, func() (err error) {
 		if err = a.reachHead(ctx); err == nil {
 			lease, err = a.confirm(ctx)
 		}

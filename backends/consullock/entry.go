@@ -3,6 +3,7 @@ package consullock
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/events"
@@ -21,6 +22,8 @@ type entry struct {
 	lock  *lock
 	owner string
 	turn  chan struct{} // full during a turn
+
+	releases atomic.Int32 // calls of Release that have or await the turn
 
 	ticket  *ticket // nil if none is known to exist
 	member  sessionpool.Member[sessionData, *entry]
@@ -45,29 +48,40 @@ const maxAttempts = 50
 // errChanged says that a step had no effect and should be repeated.
 var errChanged = errors.New("the lock changed")
 
-// update waits for its turn on an entry, and repeats step while it returns errChanged.
-func (b *Backend) update(ctx context.Context, key, owner string, step func(*entry) error) error {
-	e := b.retain(key, owner)
-	defer e.leave()
+// tryTurn takes the turn if it is free.
+func (e *entry) tryTurn() bool {
 	select {
-	case e.turn <- struct{}{}: // even if ctx has ended: the step may need no request
+	case e.turn <- struct{}{}:
+		return true
 	default:
+		return false
+	}
+}
+
+// update waits for its turn on a retained entry, and runs step in it.
+func (e *entry) update(ctx context.Context, step func() error) error {
+	if !e.tryTurn() { // even if ctx has ended: the step may need no request
 		select {
 		case e.turn <- struct{}{}:
 		case <-ctx.Done():
 			return noResponse(ctx)
 		}
 	}
+	return e.runTurn(ctx, step)
+}
+
+// runTurn repeats step while it returns errChanged, and ends the caller's turn.
+func (e *entry) runTurn(ctx context.Context, step func() error) error {
 	defer func() { <-e.turn }()
 	for attempt := range maxAttempts {
 		if attempt > 5 {
 			_ = task.Sleep(ctx, task.Backoff(attempt-5)) // the step reports the end of ctx
 		}
-		if err := step(e); !errors.Is(err, errChanged) {
+		if err := step(); !errors.Is(err, errChanged) {
 			return err
 		}
 	}
-	return e.failure(ctx, keptChanging(key))
+	return e.failure(ctx, keptChanging(e.lock.key))
 }
 
 func (b *Backend) retain(key, owner string) *entry {

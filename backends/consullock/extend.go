@@ -3,6 +3,7 @@ package consullock
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -25,21 +26,53 @@ func (b *Backend) Extend(ctx context.Context, renewals []driver.Renewal) {
 	versions, readErr := b.readVersions(ctx, b.renewalSlots, held)
 	for i := range renewals {
 		lease := &renewals[i].Lease
-		verified := versions
-		renewals[i].Err = b.update(ctx, lease.Key, lease.Owner, func(e *entry) (err error) {
-			if !e.granted || !e.hasToken(lease.Token) || verified[e.ticket] != e.ticket.mod || e.pending != nil || e.deleting {
-				if readErr != nil {
-					return readErr
-				}
-				if err := e.verifyHolder(ctx, *lease); err != nil {
-					return err
-				}
-			}
-			verified = nil // another attempt must read again
-			lease.Age, err = e.grant(ctx, start, lease.TTL)
-			return err
-		})
+		r := renewal{entry: b.retain(lease.Key, lease.Owner), lease: lease, start: start, versions: versions, readErr: readErr, batched: len(renewals) > 1}
+		renewals[i].Err = r.run(ctx)
 	}
+}
+
+// errReleasing is the result for a lock whose release is not finished. The results
+// of a batch arrive together, so waiting for that would delay the other locks.
+var errReleasing = storeerr.NotApplied(errors.New("consullock: the lock is being released"))
+
+// renewal is one lease in a call of Extend.
+type renewal struct {
+	*entry
+	lease    *driver.Lease
+	start    time.Time
+	batched  bool
+	versions map[*ticket]uint64 // read since start
+	readErr  error
+}
+
+// run renews the lease and leaves its entry.
+func (r *renewal) run(ctx context.Context) error {
+	defer r.leave()
+	step := func() error { return r.attempt(ctx) }
+	switch {
+	case r.tryTurn():
+		return r.runTurn(ctx, step)
+	case r.batched && r.releases.Load() > 0:
+		return errReleasing
+	}
+	return r.update(ctx, step)
+}
+
+func (r *renewal) attempt(ctx context.Context) (err error) {
+	if r.batched && r.deleting {
+		return errReleasing
+	}
+	if !r.granted || !r.hasToken(r.lease.Token) || r.versions[r.ticket] != r.ticket.mod || r.pending != nil || r.deleting {
+		if r.readErr != nil {
+			return r.readErr
+		}
+		if err := r.verifyHolder(ctx, *r.lease); err != nil {
+			return err
+		}
+	}
+	r.versions = nil // another attempt must read again
+	r.lease.Age, err = r.grant(ctx, r.start, r.lease.TTL)
+	return err
 }
 
 // grantsOf returns the known tickets of a batch, and their sessions that are worth renewing.

@@ -17,7 +17,11 @@ func (b *Backend) Release(ctx context.Context, lease driver.Lease) error {
 	if err := b.ready(ctx); err != nil {
 		return err
 	}
-	return b.update(ctx, lease.Key, lease.Owner, func(e *entry) error { return e.release(ctx, lease) })
+	e := b.retain(lease.Key, lease.Owner)
+	defer e.leave()
+	e.releases.Add(1)
+	defer e.releases.Add(-1)
+	return e.update(ctx, func() error { return e.release(ctx, lease) })
 }
 
 // release deletes the owner's ticket if it has the lease's token, or if that is zero.
