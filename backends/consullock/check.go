@@ -188,9 +188,11 @@ func (b *Backend) probeSession(ctx context.Context) (sessionData, error) {
 		})
 	}
 	if s.ID != "" {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
-		defer cancel()
-		b.destroySession(ctx, s.ID)
+		// The cleanup outlasts ctx by closeTimeout.
+		cleanup, stop := context.WithCancel(context.WithoutCancel(ctx))
+		defer stop()
+		defer context.AfterFunc(ctx, func() { time.AfterFunc(closeTimeout, stop) })()
+		b.destroySession(cleanup, s.ID)
 	}
 	return s.Data, err
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/go-zookeeper/zk"
@@ -26,7 +27,7 @@ const (
 	checkBuffer      = "buffer"
 )
 
-// checkTimeout bounds the checks on one session, including connecting.
+// checkTimeout bounds the checks on one session or server, including connecting.
 const checkTimeout = 5 * time.Second
 
 // Check implements [driver.Checker]. It sends srvr, which is allowed by default,
@@ -35,15 +36,17 @@ func (b *Backend) Check(ctx context.Context) ([]driver.Finding, error) {
 	if err := b.checkOpen(ctx); err != nil {
 		return nil, err
 	}
-	c := &checker{b: b}
+	c, statuses := &checker{b: b}, &checker{b: b}
+	var wg sync.WaitGroup
+	wg.Go(func() { statuses.servers(ctx) })
 	if c.session(ctx) {
 		c.buffer(ctx)
 	}
-	c.servers(ctx)
+	wg.Wait()
 	if err := ctx.Err(); err != nil {
 		return nil, fmt.Errorf("zklock: %w", err)
 	}
-	return c.Findings, nil
+	return append(c.Findings, statuses.Findings...), nil
 }
 
 type checker struct {

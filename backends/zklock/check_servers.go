@@ -14,14 +14,11 @@ import (
 	"github.com/go-dlm/dlm/internal/backend/doctor"
 )
 
-const (
-	statusTimeout  = 2 * time.Second
-	maxStatusBytes = 1 << 16
-)
+const maxStatusBytes = 1 << 16
 
 // servers checks each server's status, and that they form one ensemble.
 func (c *checker) servers(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	statuses, errs := make([]string, len(c.b.servers)), make([]error, len(c.b.servers))
 	var wg sync.WaitGroup
@@ -93,12 +90,12 @@ func (c *checker) ensemble(modes map[string]int) {
 
 // readStatus sends the four-letter command srvr.
 func (b *Backend) readStatus(server string) (string, error) {
-	conn, err := b.connect("tcp", server, statusTimeout)
+	conn, err := b.connect("tcp", server, checkTimeout)
 	if err != nil {
 		return "", err
 	}
 	defer conn.Close()
-	if err := conn.SetDeadline(time.Now().Add(statusTimeout)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(checkTimeout)); err != nil {
 		return "", err
 	}
 	if _, err := io.WriteString(conn, "srvr"); err != nil {
