@@ -78,7 +78,7 @@ func TestCutOff(t *testing.T) {
 			t.Parallel()
 			r := newFixture(t, list)
 			cut := rig.NewNetwork(t)
-			a, b := r.manager(cut), r.manager(nil)
+			a, b := r.manager(cut, shortSessions), r.manager(nil)
 			const ttl = 6 * time.Second
 			l := r.Acquire(a, "k", ttl)
 			r.Release(r.Acquire(a, "warm", ttl))

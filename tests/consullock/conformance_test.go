@@ -2,7 +2,6 @@ package consullock_test
 
 import (
 	"path"
-	"regexp"
 	"testing"
 	"time"
 
@@ -18,15 +17,11 @@ import (
 // to twice as long.
 const unit = 2 * time.Second
 
-// awaitsExpiry matches the tests that wait for a dead client's session to expire.
-// Only they get short sessions, whose renewals time out on a busy machine.
-var awaitsExpiry = regexp.MustCompile(`Patterns|Dead(Waiter|Come)|Dies|Expired|FullTTL|Stolen|JumpTheQueue|ShorterReader|RecordIsGone`)
-
 // harness is the harness of servers that each client reaches through proxies of
 // its own.
 func harness(tb testing.TB, list []*servers.Consul, opts consullock.Options, change ...func(*consullock.Config, *consullock.Options)) *drivertest.Harness {
 	opts.Prefix, opts.WaiterTTL = newPrefix(), unit
-	if awaitsExpiry.MatchString(tb.Name()) {
+	if rig.AwaitsSessionExpiry(tb) {
 		opts.MinSessionTTL = unit
 	}
 	// Some cases give a first acquisition a quarter of the unit, session included.

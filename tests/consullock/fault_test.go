@@ -130,8 +130,9 @@ func testProcessDies(t *testing.T, list []*servers.Consul) {
 	r := newFixture(t, list)
 	cut := rig.NewNetwork(t)
 	b := r.manager(nil)
-	dead := r.open(cut)
+	dead := r.open(cut, shortSessions)
 	const ttl = 3 * time.Second
+	start := time.Now()
 	lease, err := dead.Acquire(r.Ctx(), driver.Request{Key: "k", Owner: "o", TTL: ttl, Limit: 1})
 	if err != nil {
 		t.Fatal(err)
@@ -140,11 +141,14 @@ func testProcessDies(t *testing.T, list []*servers.Consul) {
 	if _, err := dead.Acquire(r.Ctx(), driver.Request{Key: "k", Owner: "w", TTL: ttl, Limit: 1, Enqueue: true}); !errors.Is(err, driver.ErrHeld) {
 		t.Fatal(err)
 	}
-	next := r.queue(b, "k", ttl)
+	next := r.queue(b, "k", time.Minute)
 	cut.Apply((*servers.Proxy).Refuse)
 	died := time.Now()
 	l := r.Await(next, "the waiter behind a process that died")
-	if took := time.Since(died); took < ttl/2 || took > 2*ttl+slack {
+	if early := lease.TTL - lease.Age - time.Since(start); early > 0 {
+		t.Errorf("the lock was free %v before the end of its lease", early)
+	}
+	if took := time.Since(died); took > 2*ttl+slack {
 		t.Errorf("the lock was free %v after its holder had died", took)
 	}
 	if l.Token <= lease.Token {
@@ -277,7 +281,7 @@ func testManyLocksAreWaitedFor(t *testing.T, list []*servers.Consul) {
 }
 
 // A server that hangs: Done closes at the deadline, and calls end with their
-// contexts.
+// contexts. TestLossIsOnTimeWhileServerHangs checks the exact time.
 func TestServerHangs(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, servers.StartConsulCluster(t, 1, nil))
@@ -287,7 +291,7 @@ func TestServerHangs(t *testing.T) {
 	r.list[0].Pause()
 	defer r.list[0].Resume()
 	r.LostWithin(l, rig.Timeout, dlm.ReasonExpired)
-	if late := time.Since(l.Deadline()); late > time.Second {
+	if late := time.Since(l.Deadline()); late > slack {
 		t.Errorf("the loss was told %v after the deadline", late)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
@@ -296,7 +300,7 @@ func TestServerHangs(t *testing.T) {
 	if _, err := m.TryLock(ctx, "k2", ttl); err == nil || !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("a server that hangs answers %v", err)
 	}
-	if took := time.Since(begin); took > 5*time.Second {
+	if took := time.Since(begin); took > slack {
 		t.Errorf("the call took %v", took)
 	}
 }

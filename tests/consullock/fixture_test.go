@@ -32,11 +32,28 @@ func newFixture(t *testing.T, list []*servers.Consul) *fixture {
 
 func newPrefix() string { return rig.Namespace() + "/" }
 
-// open opens a backend of its own, with short sessions.
+// shortSessions is for a backend whose sessions a test waits to see end.
+func shortSessions(_ *consullock.Config, o *consullock.Options) { o.MinSessionTTL = unit }
+
+// closeManager closes m, which must leave no key. Close gives up on a session after
+// one second; if it took that long, the session may have to expire.
+func (r *fixture) closeManager(m *dlm.Manager) {
+	r.Helper()
+	start := time.Now()
+	r.Must(m.Close(r.Ctx()))
+	if time.Since(start) >= time.Second {
+		r.Until("the session has ended", func() bool { return len(r.keys("=s/")) == 0 })
+	}
+	if left := r.keys(""); len(left) > 0 {
+		r.Errorf("left behind: %+v", left)
+	}
+}
+
+// open opens a backend of its own.
 func (r *fixture) open(cut *rig.Network, change ...func(*consullock.Config, *consullock.Options)) *consullock.Backend {
 	r.Helper()
 	cfg := config(r.list, cut)
-	opts := &consullock.Options{Prefix: r.prefix, MinSessionTTL: unit, WaiterTTL: 5 * unit}
+	opts := &consullock.Options{Prefix: r.prefix}
 	for _, c := range change {
 		c(cfg, opts)
 	}

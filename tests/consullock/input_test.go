@@ -51,13 +51,14 @@ func TestBadInput(t *testing.T) {
 	t.Cleanup(old.Close)
 	busy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTooManyRequests) }))
 	t.Cleanup(busy.Close)
-	var lc net.ListenConfig
-	l, err := lc.Listen(t.Context(), "tcp", "127.0.0.1:0")
+	// The client's end of a connection has a port that refuses connections, and that
+	// no other test can take.
+	conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", web.Listener.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
-	nobody := l.Addr().String()
-	l.Close()
+	t.Cleanup(func() { conn.Close() })
+	nobody := conn.LocalAddr().String()
 
 	const session = `session_prefix "" { policy = "write" } `
 	write := func(prefix string) string { return fmt.Sprintf(`key_prefix %q { policy = "write" } `, prefix) }
@@ -164,9 +165,10 @@ func TestOwnClient(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l := r.Acquire(m, "k", time.Second)
-	if left := time.Until(l.Deadline()); left > time.Second {
-		t.Errorf("a lock of one second is held for %v", left)
+	const ttl = 6 * time.Second // less than the shortest session
+	l := r.Acquire(m, "k", ttl)
+	if left := time.Until(l.Deadline()); left > ttl {
+		t.Errorf("a lock of %v is held for %v", ttl, left)
 	}
 	// The server's start may have left a session, too.
 	ours := func() (list []*api.SessionEntry) {
@@ -190,14 +192,9 @@ func TestOwnClient(t *testing.T) {
 		len(s.NodeChecks)+len(s.Checks)+len(s.ServiceChecks) > 0 {
 		t.Errorf("the session is %+v", s)
 	}
-	if err := m.Close(r.Ctx()); err != nil {
-		t.Fatal(err)
-	}
+	r.closeManager(m)
 	if left := ours(); len(left) != 0 {
 		t.Errorf("after Close there are %d sessions", len(left))
-	}
-	if left := r.keys(""); len(left) != 0 {
-		t.Errorf("left behind: %+v", left)
 	}
 }
 
@@ -207,9 +204,9 @@ func testForeignKeys(t *testing.T, list []*servers.Consul) {
 	s, m := r.list[0], r.manager(nil)
 	s.Ask(http.MethodPut, "/v1/kv/"+r.prefix+"k/junk", "precious")
 	s.Ask(http.MethodPut, "/v1/kv/"+r.prefix+"k/wait/junk", "precious")
-	r.Release(r.Acquire(m, "k", time.Second))
+	r.Release(r.Acquire(m, "k", time.Minute))
 	s.Ask(http.MethodPut, "/v1/kv/"+r.prefix+"k/lock", "precious")
-	_, err := m.TryLock(r.Ctx(), "k", time.Second)
+	_, err := m.TryLock(r.Ctx(), "k", time.Minute)
 	e, ok := errors.AsType[*consullock.ServerError](err)
 	if !ok || e.Problem != consullock.ProblemForeign || !errors.Is(err, dlm.ErrInvalid) {
 		t.Errorf("%v, want the problem %q", err, consullock.ProblemForeign)
@@ -227,7 +224,7 @@ func testForeignKeys(t *testing.T, list []*servers.Consul) {
 func TestCheck(t *testing.T) {
 	t.Parallel()
 	acl := servers.StartConsulCluster(t, 1, &servers.ConsulConfig{ACL: true})
-	plain := servers.StartConsulCluster(t, 1, nil)
+	plain := servers.StartConsulCluster(t, 1, &servers.ConsulConfig{DefaultSessions: true})
 	for _, c := range []struct {
 		name  string
 		list  []*servers.Consul
@@ -244,14 +241,17 @@ func TestCheck(t *testing.T) {
 			map[string]driver.Severity{"servers": driver.SeverityWarning, "rights": driver.SeverityCritical},
 		},
 		{
-			"short sessions", servers.StartConsulCluster(t, 1, &servers.ConsulConfig{DefaultSessions: true}), "",
+			"short sessions", plain, "",
 			map[string]driver.Severity{"servers": driver.SeverityWarning, "session": driver.SeverityCritical},
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			r := newFixture(t, c.list)
-			m := r.manager(nil, func(cfg *consullock.Config, _ *consullock.Options) {
+			m := r.manager(nil, func(cfg *consullock.Config, opts *consullock.Options) {
+				if c.name == "short sessions" {
+					shortSessions(cfg, opts)
+				}
 				if c.token != "" {
 					cfg.Token = c.token
 				}

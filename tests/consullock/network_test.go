@@ -50,7 +50,7 @@ func testConnectionsAreCut(t *testing.T, list []*servers.Consul) {
 // it was held up.
 func testLateRequest(t *testing.T, list []*servers.Consul) {
 	r := newFixture(t, list)
-	const ttl = 20 * time.Second
+	const ttl = time.Hour
 	b, p := r.openProxied(ttl)
 	other := r.manager(nil)
 	for i := range 12 {
@@ -89,7 +89,7 @@ func testLateRequest(t *testing.T, list []*servers.Consul) {
 // An answer that is lost is found again by the owner, with the same token.
 func testAnswerIsLost(t *testing.T, list []*servers.Consul) {
 	r := newFixture(t, list)
-	const ttl = 20 * time.Second
+	const ttl = time.Hour
 	b, p := r.openProxied(ttl)
 	for i := range 4 {
 		key := fmt.Sprint("k", i)
@@ -107,8 +107,7 @@ func testAnswerIsLost(t *testing.T, list []*servers.Consul) {
 		if err := <-failed; !errors.Is(err, context.Canceled) || errors.Is(err, driver.ErrNotApplied) {
 			t.Fatalf("without an answer: %v", err)
 		}
-		p.Reset()
-		p.Resume()
+		p.Resume() // the client has closed that connection
 		lease, err := b.Acquire(r.Ctx(), req)
 		if err != nil || lease.Token != have[0].CreateIndex {
 			t.Fatalf("asked again: %+v, %v; want token %d", lease, err, have[0].CreateIndex)
@@ -129,17 +128,10 @@ func testClose(t *testing.T, list []*servers.Consul) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if p.Conns() == 0 {
-		t.Error("there is no connection")
-	}
-	if err := m.Close(r.Ctx()); err != nil {
-		t.Fatal(err)
-	}
+	r.Until("there is a connection", func() bool { return p.Conns() > 0 })
+	r.closeManager(m)
 	r.LostWithin(l, rig.Timeout, dlm.ReasonClosed)
 	r.Until("all connections are closed", func() bool { return p.Conns() == 0 })
-	if left := r.keys(""); len(left) > 0 {
-		t.Errorf("left behind: %+v", left)
-	}
 }
 
 // Ninety waiting processes fit into the agent's default limit for one host. The
@@ -147,7 +139,6 @@ func testClose(t *testing.T, list []*servers.Consul) {
 func TestConnectionLimit(t *testing.T) {
 	const waiters, ttl = 90, 30 * time.Second
 	r := newFixture(t, servers.StartConsulCluster(t, 1, &servers.ConsulConfig{HCL: "limits{http_max_conns_per_client=200}"}))
-	defaults := func(_ *consullock.Config, o *consullock.Options) { o.MinSessionTTL, o.WaiterTTL = 0, 0 }
 	holder, locks := r.manager(nil), make([]*dlm.Lock, waiters)
 	for i := range locks {
 		locks[i] = r.Acquire(holder, fmt.Sprint("k", i), ttl)
@@ -155,7 +146,7 @@ func TestConnectionLimit(t *testing.T) {
 	observers := make([]waitObserver, waiters)
 	done := make(chan error, waiters)
 	for i := range observers {
-		m, ctx := r.Manage(r.open(nil, defaults), &dlm.LockConfig{Observer: &observers[i]}), r.Ctx()
+		m, ctx := r.Manage(r.open(nil), &dlm.LockConfig{Observer: &observers[i]}), r.Ctx()
 		go func() {
 			l, err := m.AcquireLock(ctx, locks[i].Key, ttl)
 			if err == nil {

@@ -46,14 +46,14 @@ func (r *fixture) awaitDeregistered(agent *servers.Consul) {
 func TestServerIsReaped(t *testing.T) {
 	t.Parallel()
 	const ttl = 5 * time.Minute
-	r := newFixture(t, servers.StartConsulCluster(t, 3, &servers.ConsulConfig{DefaultSessions: true}))
+	r := newFixture(t, servers.StartConsulCluster(t, 3, &servers.ConsulConfig{DefaultSessions: true, DefaultElections: true}))
 	leader := r.server()
 	follower := r.list[(slices.Index(r.list, leader)+1)%len(r.list)]
 	isolated := r.open(nil, via("", follower))
 	r.Granted(isolated, driver.Request{Key: "exclusive", Owner: "a", TTL: ttl, Limit: 1})
 	r.Granted(isolated, driver.Request{Key: "shared", Owner: "a", TTL: ttl, Limit: 1, Mode: driver.Shared})
 	l := r.Acquire(r.manager(nil, via("", follower, leader)), "failover", ttl)
-	findings, err := r.open(nil, func(_ *consullock.Config, o *consullock.Options) { o.MinSessionTTL = 0 }).Check(r.Ctx())
+	findings, err := r.open(nil).Check(r.Ctx())
 	r.Must(err)
 	if slices.ContainsFunc(findings, func(f driver.Finding) bool { return f.Severity != driver.SeverityOK }) {
 		t.Errorf("Check on three default servers = %+v, want all ok", findings)
@@ -107,7 +107,7 @@ func TestAgentSessionEndsEarly(t *testing.T) {
 	r := newFixture(t, servers.StartConsulCluster(t, 1, &servers.ConsulConfig{ACL: true}))
 	s := r.server()
 	limited := via(token(t, s, keyRule+fmt.Sprintf(`session %q { policy = "write" }`, s.Node())), s)
-	holder, other := r.open(nil, limited), r.manager(nil)
+	holder, other := r.open(nil, limited, shortSessions), r.manager(nil)
 
 	long := r.Granted(holder, driver.Request{Key: "long", Owner: "a", TTL: time.Hour, Limit: 1})
 	if lasts := long.TTL - long.Age - long.TTL/100; lasts > time.Minute || lasts < 59*time.Second {
@@ -166,10 +166,8 @@ func TestNodePermissions(t *testing.T) {
 		if f := r.Finding(b, "node"); f.Severity != c.want {
 			t.Errorf("%s: %+v, want severity %v", c.name, f, c.want)
 		}
+		r.Until(c.name+": all keys of the lock are gone", func() bool { return len(r.keys("k/")) == 0 })
 		r.Must(b.Close())
-		if left := r.keys("k/"); len(left) > 0 {
-			t.Errorf("%s: left behind: %+v", c.name, left)
-		}
 	}
 }
 

@@ -24,6 +24,9 @@ type ConsulConfig struct {
 	// DefaultSessions has the servers refuse sessions below 10s, as they do by
 	// default outside of tests.
 	DefaultSessions bool
+	// DefaultElections keeps Consul's default Raft timing. A leader then survives a
+	// stall of 2.5s instead of 0.5s, but an election takes 5 to 10s.
+	DefaultElections bool
 	// Sync keeps the data on disk, for benchmarks. Otherwise it is kept in a memory
 	// file system if there is one, because Consul cannot turn fsync off.
 	Sync bool
@@ -131,8 +134,11 @@ func (c *Consul) args(cfg *ConsulConfig, join []*Consul) []string {
 // and leave_on_terminate decide when a node and its sessions are removed, so they
 // must keep theirs.
 func (c *Consul) hcl(cfg *ConsulConfig) string {
-	// Unused features are off, and elections have the timing meant for production.
-	hcl := `connect{enabled=false} peering{enabled=false} disable_update_check=true performance{raft_multiplier=1} `
+	// Unused features are off.
+	hcl := `connect{enabled=false} peering{enabled=false} disable_update_check=true `
+	if !cfg.DefaultElections {
+		hcl += `performance{raft_multiplier=1} ` // the timing meant for production
+	}
 	if !strings.Contains(cfg.HCL, "http_max_conns_per_client") {
 		// Tests simulate many hosts from one address.
 		hcl += `limits{http_max_conns_per_client=10000} `

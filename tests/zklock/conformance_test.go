@@ -19,9 +19,12 @@ import (
 
 // harness returns a conformance harness with its own root.
 func harness(tb testing.TB, nodes []*servers.ZooKeeper) *drivertest.Harness {
-	root := "/" + rig.Namespace()
+	root, timeout := "/"+rig.Namespace(), longSession
+	if rig.AwaitsSessionExpiry(tb) {
+		timeout = session
+	}
 	h := rig.Harness(tb, 800*time.Millisecond, func(n *rig.Network) (driver.Backend, error) {
-		return zklock.New(addrs(nodes), &zklock.Options{Root: root, SessionTimeout: session, Dial: dialer(n)})
+		return zklock.New(addrs(nodes), &zklock.Options{Root: root, SessionTimeout: timeout, Dial: dialer(n)})
 	})
 	conn := sync.OnceValue(func() *zk.Conn { return plain(tb, nodes) })
 	h.Forget = func(t testing.TB, key string) {

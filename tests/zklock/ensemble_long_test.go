@@ -92,5 +92,5 @@ func TestLeaderKilled(t *testing.T) {
 // The session is two ticks long, the least that the deadline calculation allows.
 func TestPartitionWithDefaultTiming(t *testing.T) {
 	cfg := &servers.ZooKeeperConfig{Nodes: 3, Settings: []string{"tickTime=2000", "initLimit=10", "syncLimit=5"}}
-	stoppedPastItsSession(newFixture(t, servers.StartZooKeeper(t, cfg)))
+	stoppedPastItsSession(newFixture(t, servers.StartZooKeeper(t, cfg)), 4*time.Second)
 }

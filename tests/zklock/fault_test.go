@@ -65,10 +65,10 @@ func TestWaiterOfAnExpiredSession(t *testing.T) {
 	}
 }
 
-func TestStoppedPastItsSession(t *testing.T) { stoppedPastItsSession(onSharedServer(t)) }
+func TestStoppedPastItsSession(t *testing.T) { stoppedPastItsSession(onSharedServer(t), session) }
 
-func stoppedPastItsSession(r *fixture) {
-	m, tap := r.manage(4*time.Second, nil)
+func stoppedPastItsSession(r *fixture, timeout time.Duration) {
+	m, tap := r.manage(timeout, nil)
 	other, _ := r.manage(longSession, nil)
 	l := r.Acquire(m, "k", time.Minute)
 	tap.Apply((*servers.Proxy).Blackhole)
@@ -242,9 +242,9 @@ func TestDeletedByHand(t *testing.T) {
 
 func TestDeadlineLiesWithinSession(t *testing.T) {
 	r := onSharedServer(t)
-	const timeout = 10 * time.Second
+	const timeout = 40 * time.Second
 	m, _ := r.manage(timeout, nil)
-	for i, ttl := range []time.Duration{2 * time.Second, 9 * time.Second, time.Minute, time.Hour, 24 * time.Hour} {
+	for i, ttl := range []time.Duration{8 * time.Second, 36 * time.Second, time.Minute, time.Hour, 24 * time.Hour} {
 		began := time.Now()
 		l := r.Acquire(m, fmt.Sprint("k", i), ttl)
 		left, lasts := time.Until(l.Deadline()), l.Deadline().Sub(began)
@@ -292,9 +292,7 @@ func TestLostConnection(t *testing.T) {
 	r.Until("the waiter waits", func() bool { return len(r.children("waited")) == 2 })
 	id := tap.session()
 	// What the waiter waits for comes while it is cut off.
-	tap.Apply((*servers.Proxy).Refuse)
-	r.Must(other.Release(r.Ctx(), lease))
-	tap.Apply((*servers.Proxy).Resume)
+	r.whileDisconnected(tap, func() { r.Must(other.Release(r.Ctx(), lease)) })
 	if err := <-got; err != nil {
 		r.Error(err)
 	}

@@ -168,7 +168,11 @@ func addrs(nodes []*servers.ZooKeeper) []string {
 // plain returns a client of its own, for looking and breaking.
 func plain(tb testing.TB, nodes []*servers.ZooKeeper) *zk.Conn {
 	tb.Helper()
-	conn, _, err := zk.Connect(addrs(nodes), longSession, zk.WithLogger(quiet{}))
+	// The client's own dial timeout of one second would fail its queued requests.
+	dial := func(network, addr string, _ time.Duration) (net.Conn, error) {
+		return new(net.Dialer).DialContext(context.Background(), network, addr)
+	}
+	conn, _, err := zk.Connect(addrs(nodes), longSession, zk.WithDialer(dial), zk.WithLogger(quiet{}))
 	if err != nil {
 		tb.Fatal(err)
 	}

@@ -76,7 +76,7 @@ func (r *fixture) succeeded(batch []driver.Renewal) {
 // a transaction that the server cannot read when it restarts.
 func TestCloseWithManyLocks(t *testing.T) {
 	r := newFixture(t, servers.StartZooKeeper(t, longtest.Pick(nil, &servers.ZooKeeperConfig{Nodes: 3, Settings: []string{"tickTime=2000"}})))
-	b, tap := r.open(longSession)
+	b, tap := r.open(longSession / 2) // expires in time if Close gives up on a stalled server
 	prefix := longtest.Pick(strings.Repeat("/", 507), strings.Repeat("k", 37))
 	batch := r.holdMany(b, longtest.Pick(1400, 20_000), prefix)
 	b.Extend(r.Ctx(), batch) // also sets a watch on each node
@@ -87,10 +87,10 @@ func TestCloseWithManyLocks(t *testing.T) {
 		t.Fatalf("List returned %d keys, %v; want 10", len(list), err)
 	}
 	last := len(batch) - 1
-	tap.Apply((*servers.Proxy).Refuse)
-	_, err := other.ForceRelease(r.Ctx(), batch[last].Lease.Key, 0)
-	r.Must(err)
-	tap.Apply((*servers.Proxy).Resume)
+	r.whileDisconnected(tap, func() {
+		_, err := other.ForceRelease(r.Ctx(), batch[last].Lease.Key, 0)
+		r.Must(err)
+	})
 	b.Extend(r.Ctx(), batch)
 	r.succeeded(batch[:last])
 	if !errors.Is(batch[last].Err, driver.ErrLost) {

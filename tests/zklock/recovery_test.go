@@ -32,11 +32,16 @@ func TestEmptyDataDirectory(t *testing.T) {
 	old := r.Acquire(m, "k", time.Minute)
 	r.nodes[0].Wipe()
 
-	ctx, cancel := context.WithTimeout(r.Ctx(), time.Second)
-	defer cancel()
-	if _, err := b.Inspect(ctx, "k"); !errors.As(err, new(*driver.UnreachableError)) && !errors.As(err, new(*net.OpError)) {
-		t.Errorf("Inspect on a dead server = %v, want it reported as unreachable", err)
-	}
+	r.Until("Inspect reports the server as unreachable", func() bool {
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		_, err := b.Inspect(ctx, "k")
+		unreachable := errors.As(err, new(*driver.UnreachableError)) || errors.As(err, new(*net.OpError))
+		if !unreachable && !errors.Is(err, context.DeadlineExceeded) { // the client may not have noticed yet
+			t.Fatalf("Inspect on a dead server = %v", err)
+		}
+		return unreachable
+	})
 
 	r.nodes[0].Restart()
 	next := r.Acquire(m, "k", time.Minute)

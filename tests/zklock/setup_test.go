@@ -34,14 +34,7 @@ func TestCheckOfASingleServer(t *testing.T) {
 
 func TestRightsAndUsers(t *testing.T) {
 	r := onSharedServer(t)
-	open := func(opts zklock.Options) *zklock.Backend {
-		opts.Root, opts.SessionTimeout = r.root, 10*time.Second
-		b, err := zklock.New(addrs(r.nodes), &opts)
-		r.Must(err)
-		r.Cleanup(func() { b.Close() })
-		return b
-	}
-	alice, bob := open(zklock.Options{Auth: "alice:secret"}), open(zklock.Options{Auth: "bob:secret"})
+	alice, bob := r.openWith(zklock.Options{Auth: "alice:secret"}), r.openWith(zklock.Options{Auth: "bob:secret"})
 	lease := r.Granted(alice, request("k", "a"))
 	_, err := bob.Acquire(r.Ctx(), request("k", "b"))
 	e, ok := errors.AsType[*zklock.ServerError](err)
@@ -77,9 +70,7 @@ func finding(list []driver.Finding, check string) driver.Finding {
 
 func TestChroot(t *testing.T) {
 	r := onSharedServer(t)
-	b, err := zklock.New(addrs(r.nodes), &zklock.Options{Chroot: r.root + "/app/one", Root: "/locks", SessionTimeout: 10 * time.Second})
-	r.Must(err)
-	r.Cleanup(func() { b.Close() })
+	b := r.openWith(zklock.Options{Chroot: r.root + "/app/one", Root: "/locks"})
 	lease := r.Granted(b, request("k", "a"))
 	list, _, err := r.conn.Children(r.root + "/app/one/locks/k")
 	if err != nil || len(list) != 1 {

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/go-dlm/dlm/tests/rig"
@@ -20,23 +21,38 @@ type tap struct {
 	dials  int
 	id     int64
 	passwd []byte
+
+	conns   atomic.Int64 // open ones
+	gate    sync.RWMutex // blocks dials while locked
+	blocked atomic.Int64 // dials at the gate
 }
 
 func (c *tap) dial(network, addr string, timeout time.Duration) (net.Conn, error) {
 	c.mu.Lock()
 	c.dials++
 	c.mu.Unlock()
+	c.blocked.Add(1)
+	c.gate.RLock()
+	defer c.gate.RUnlock()
+	c.blocked.Add(-1)
 	conn, err := dialer(c.Network)(network, addr, timeout)
 	if err != nil {
 		return nil, err
 	}
+	c.conns.Add(1)
 	return &tapped{Conn: conn, tap: c}, nil
 }
 
 type tapped struct {
 	net.Conn
-	tap  *tap
-	head []byte
+	tap    *tap
+	head   []byte
+	closed sync.Once
+}
+
+func (c *tapped) Close() error {
+	c.closed.Do(func() { c.tap.conns.Add(-1) })
+	return c.Conn.Close()
 }
 
 func (c *tapped) Read(p []byte) (int, error) {
@@ -60,6 +76,19 @@ func (c *tap) session() int64 {
 	return c.id
 }
 
+// whileDisconnected cuts a backend off, and calls f once all its sessions have
+// noticed. A later request therefore never uses a broken connection.
+func (r *fixture) whileDisconnected(c *tap, f func()) {
+	r.Helper()
+	c.gate.Lock()
+	defer c.gate.Unlock()
+	sessions := c.conns.Load()
+	c.Apply((*servers.Proxy).Refuse)
+	defer c.Apply((*servers.Proxy).Resume)
+	r.Until("every session redials", func() bool { return c.conns.Load() == 0 && c.blocked.Load() >= sessions })
+	f()
+}
+
 // expire ends a session as nobody but its owner can: by another connection that
 // takes it over and closes it.
 func (r *fixture) expire(c *tap) {
@@ -67,9 +96,9 @@ func (r *fixture) expire(c *tap) {
 	c.mu.Lock()
 	id, passwd := c.id, c.passwd
 	c.mu.Unlock()
-	c.Apply((*servers.Proxy).Refuse) // it would take the session back
-	r.Until("the session is taken over and closed", func() bool { return r.end(id, passwd) == nil })
-	c.Apply((*servers.Proxy).Resume)
+	r.whileDisconnected(c, func() { // the client would take the session back
+		r.Until("the session is taken over and closed", func() bool { return r.end(id, passwd) == nil })
+	})
 }
 
 func (r *fixture) end(id int64, passwd []byte) error {

@@ -59,15 +59,13 @@ func TestOverTLS(t *testing.T) {
 		}
 		got <- l
 	}()
-	for {
+	servers.Until(t, "the waiter is queued", func() bool {
 		info, err := a.GetLock(within(rig.Timeout), "k")
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(info.Waiters) == 1 {
-			break
-		}
-	}
+		return len(info.Waiters) == 1
+	})
 	if err := first.Release(within(rig.Timeout)); err != nil {
 		t.Fatal(err)
 	}

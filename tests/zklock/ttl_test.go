@@ -10,8 +10,9 @@ import (
 
 func TestAutoRenewOffLastsTheTTL(t *testing.T) {
 	r := onSharedServer(t)
-	const ttl = 2 * session
-	m, _ := r.manage(session, &dlm.LockConfig{AutoRenew: dlm.Off})
+	// A quarter of the timeout is left for each confirmation of the lease.
+	const timeout, ttl = 12 * time.Second, 13 * time.Second
+	m, _ := r.manage(timeout, &dlm.LockConfig{AutoRenew: dlm.Off})
 	other, _ := r.manage(longSession, nil)
 	start := time.Now()
 	l := r.Acquire(m, "k", ttl)
