@@ -28,7 +28,11 @@ func harness(testing.TB) *drivertest.Harness {
 }
 
 func TestConformance(t *testing.T) {
-	drivertest.Run(t, func(t *testing.T) *drivertest.Harness { return harness(t) })
+	drivertest.Run(t, func(t *testing.T) *drivertest.Harness {
+		h := harness(t)
+		h.Unit = 400 * time.Millisecond
+		return h
+	})
 }
 
 func TestConformanceInFakeTime(t *testing.T) {

@@ -19,9 +19,10 @@ var expiryCases = slices.Concat(
 
 func expiredGrantIsTaken(e *env, open func() locker) {
 	a, b := open(), open()
+	expiry := time.Now().Add(e.unit - drift(e.unit))
 	first := e.take(a, "k", want{ttl: e.unit})
 	a.die()
-	e.denied(b, "k", want{})
+	e.deniedUntil(expiry, b, "k", want{})
 	second := e.obtain(b, "k", want{})
 	if second.owner == first.owner {
 		e.fatalf("both holders have the owner value %q", first.owner)

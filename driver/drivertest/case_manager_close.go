@@ -110,14 +110,19 @@ func closeFreesWhatItCan(e *env) {
 	// One cannot be released at all, and one hangs until Close has no time left.
 	m.faults.Inject(Fault{Kind: Refuse, Op: OpRelease, Key: keys[2]})
 	m.faults.Inject(Fault{Kind: Hang, Op: OpRelease, Key: keys[5]})
-	begin := time.Now()
+	ctx, expire := manualTimeout(e.ctx)
 	var err error
-	m.once.Do(func() { err = m.Close(e.within(e.unit)) })
+	g := e.group()
+	g.start(func() { m.once.Do(func() { err = m.Close(ctx) }) })
+	e.eventually("the other locks are released", func() bool { return len(e.history.cleanKeys()) == len(keys)-2 })
+	ended := time.Now()
+	expire()
+	g.wait()
 	if err == nil || !strings.Contains(err.Error(), keys[2]) || !strings.Contains(err.Error(), keys[5]) {
 		e.fatalf("Close with two failed releases: %v, want both named", err)
 	}
-	if took := time.Since(begin); took > e.unit+soon {
-		e.fatalf("Close returned %v after its context had ended", took-e.unit)
+	if took := time.Since(ended); took > soon {
+		e.fatalf("Close returned %v after its context had ended", took)
 	}
 	for i, key := range keys {
 		switch {

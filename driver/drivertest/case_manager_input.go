@@ -141,19 +141,20 @@ func errorsAreToldApart(e *env) {
 		e.fatalf("TryLock of a held key: %#v, want a LockConflictError that names %q", err, l.Value)
 	}
 
-	_, err = other.AcquireLock(e.within(e.unit/4), "k", ttl)
-	check("AcquireLock that ran out of time", err, "held", "deadline")
-
-	ctx, cancel := context.WithCancel(e.within(e.patience))
-	g := e.group()
-	before := e.history.waiting("k")
-	g.start(func() {
-		_, err := other.AcquireLock(ctx, "k", ttl)
-		check("AcquireLock that was cancelled", err, "held", "canceled")
-	})
-	e.eventually("a waiter is in the queue", func() bool { return e.history.waiting("k") > before })
-	cancel()
-	g.wait()
+	for class, newContext := range map[string]func(context.Context) (context.Context, context.CancelFunc){
+		"deadline": manualTimeout, "canceled": context.WithCancel,
+	} {
+		ctx, end := newContext(e.within(e.patience))
+		g := e.group()
+		before := e.history.queued("k")
+		g.start(func() {
+			_, err := other.AcquireLock(ctx, "k", ttl)
+			check("AcquireLock whose context ended", err, "held", class)
+		})
+		e.eventually("a waiter is in the queue", func() bool { return e.history.queued("k") > before })
+		end()
+		g.wait()
+	}
 
 	refusal := other.faults.Inject(Fault{Kind: Refuse, Op: OpAcquire})
 	_, err = other.AcquireLock(e.within(e.patience), "free", ttl)

@@ -66,7 +66,7 @@ func (e *env) slack() time.Duration {
 	if e.h.exact {
 		return 0
 	}
-	return soon / 5
+	return max(soon/5, raisedUnit(e.t))
 }
 
 // isHeld checks that a lock is held.
@@ -199,7 +199,7 @@ func lossComesAtTheDeadline(e *env) {
 	heal()
 	e.isLost(l, dlm.ReasonExpired)
 	e.drop(next)
-	a.unlock(a.lock("k", ttl))
+	a.unlock(a.lock("k", e.long))
 }
 
 func deadlineCountsFromTheRequest(e *env) {
@@ -375,7 +375,7 @@ func releaseEndsRenewal(e *env) {
 	cfg.RenewInterval = time.Millisecond
 	fast := e.manage(cfg)
 	for i := range 50 {
-		l := fast.lock("k", ttl)
+		l := fast.lock("k", e.long)
 		pass(time.Now().Add(time.Duration(i%5) * time.Millisecond / 2))
 		e.isHeld(l)
 		fast.unlock(l)

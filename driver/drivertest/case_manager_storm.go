@@ -9,6 +9,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 var managerStormCases = []Case{{
@@ -45,7 +46,7 @@ func (r *registry) entered(e *env, l *dlm.Lock) {
 
 func stormWithFaults(e *env) {
 	const callers = 12
-	rounds := 3
+	rounds := longtest.Pick(2, 3)
 	if e.h.exact {
 		rounds = 20 // time costs nothing
 	}

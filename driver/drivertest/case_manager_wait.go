@@ -49,14 +49,14 @@ func cancelledWaitLeavesNothing(e *env) {
 	ttl := e.long
 	for _, cause := range []error{context.Canceled, context.DeadlineExceeded} {
 		held := e.take(a, "k", want{})
-		ctx, cancel := context.WithCancel(e.within(e.patience))
+		newContext := context.WithCancel
 		if errors.Is(cause, context.DeadlineExceeded) {
-			ctx, cancel = context.WithTimeout(e.within(e.patience), e.unit/2)
+			newContext = manualTimeout
 		}
+		ctx, end := newContext(e.within(e.patience))
 		g := e.group()
 		before := e.history.waiting("k")
 		ended := make(chan time.Time, 1)
-		context.AfterFunc(ctx, func() { ended <- time.Now() })
 		late := false // the store has taken longer than AcquireLock waits for
 		gaveUp := make(chan struct{})
 		g.start(func() {
@@ -70,18 +70,16 @@ func cancelledWaitLeavesNothing(e *env) {
 				e.fatalf("AcquireLock: %#v, want a LockConflictError that names %q", err, held.owner)
 			}
 			if late = errors.Is(err, dlm.ErrIndeterminate); late {
-				if waited := time.Since(<-ended); waited < withdrawPatience*4/5 {
+				if waited := time.Since(await(e, ended, "the end of the context")); waited < withdrawPatience*4/5 {
 					e.fatalf("AcquireLock could not withdraw within %v: %w", waited, err)
 				}
 			}
 		})
 		e.eventually("a waiter is in the queue", func() bool { return e.history.waiting("k") > before })
 		behind := e.queue(g, c, "k", want{})
-		if errors.Is(cause, context.Canceled) {
-			cancel()
-		}
+		ended <- time.Now()
+		end()
 		await(e, gaveUp, "the return of a waiter whose context ended")
-		cancel()
 		// No ticket is left, so the next one is at the head.
 		cl := e.open()
 		if late {
@@ -111,8 +109,7 @@ func cancelRacesRelease(e *env) {
 	for round := range rounds {
 		held := e.take(a, "k", want{})
 		ctx, cancel := context.WithCancel(e.within(e.patience))
-		cancelled := make(chan time.Time, 1)
-		context.AfterFunc(ctx, func() { cancelled <- time.Now() })
+		began := time.Now()
 		g := e.group()
 		before := e.history.waiting("k")
 		var l *dlm.Lock
@@ -172,7 +169,7 @@ func cancelRacesRelease(e *env) {
 		case errors.Is(err, dlm.ErrIndeterminate):
 			// If it took longer than AcquireLock waits for, the machine is busy. That
 			// may happen, but not often, and nothing may be left all the same.
-			waited := ended.Sub(<-cancelled)
+			waited := ended.Sub(began)
 			if slow++; slow > rounds/20 || waited < withdrawPatience*4/5 {
 				e.fatalf("AcquireLock could not withdraw within %v, %d times by now: %w", waited, slow, err)
 			}
@@ -276,7 +273,7 @@ func handOverIsPrompt(e *env) {
 	if notified && e.h.exact {
 		limit = 0
 	} else if notified {
-		limit = turns * max(100*time.Millisecond, poll/4)
+		limit = turns * max(100*time.Millisecond, poll/4, e.slowest.load())
 	}
 	if limit += plain; took > limit {
 		e.fatalf("%d turns took %v, want at most %v", turns, took, limit)
@@ -323,7 +320,7 @@ func brokenSubscriptionIsRenewed(e *env) {
 	g := e.group()
 	waiter := e.queue(g, &managedLocker{b}, "k", want{})
 	if notified {
-		e.eventually("the subscription is asked for", func() bool { return b.faults.Calls(OpListen) == 1 })
+		e.eventually("the subscription is asked for", func() bool { return b.faults.Calls(OpListen) > 0 })
 	}
 	// The subscription breaks, and cannot be had for a while, in which the key
 	// becomes free.

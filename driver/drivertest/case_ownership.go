@@ -48,6 +48,12 @@ func (e *env) lapse(l locker, g *grip, granted time.Time) {
 		return
 	}
 	pass(expired(granted, g.ttl))
+	if m, ok := l.(*managedLocker); ok && e.props.SessionLeases {
+		e.eventually("the manager releases its expired lock", func() bool {
+			info, _ := m.client.inspect("k")
+			return len(info.Holders) == 0
+		})
+	}
 }
 
 func lateReleaseSparesTheSuccessor(e *env, open func() locker) {

@@ -193,7 +193,7 @@ func ttlIsKept(e *env) {
 			e.fatalf("%s: %v remain of a TTL of %v after %v", what, remaining, ttl, time.Since(since))
 		}
 	}
-	ttls := []time.Duration{2 * time.Second, 90 * time.Second, 10 * time.Minute, 25 * time.Hour, 300 * 24 * time.Hour}
+	ttls := []time.Duration{max(2*time.Second, raisedUnit(e.t)), 90 * time.Second, 10 * time.Minute, 25 * time.Hour, 300 * 24 * time.Hour}
 	for i, ttl := range ttls {
 		ttls[i] = max(ttl, e.props.MinTTL)
 	}

@@ -95,13 +95,13 @@ func shorterReaderDoesNotShorten(e *env, open func() locker) {
 		return
 	}
 	a, b, c := open(), open(), open()
-	longer := e.take(a, "k", want{shared: true, ttl: 4 * e.unit})
+	longer := e.take(a, "k", want{shared: true, ttl: e.long})
 	shorter := e.take(b, "k", want{shared: true, ttl: e.unit})
 	taken := time.Now()
 	b.die()
 	// While the short one's time runs out, the long one is renewed, which must
 	// not prolong the other.
-	if err := longer.extend(4 * e.unit); err != nil {
+	if err := longer.extend(e.long); err != nil {
 		e.fatalf("the longer reader cannot renew: %w", err)
 	}
 	pass(expired(taken, shorter.ttl+e.unit/4))
@@ -120,8 +120,9 @@ func permitsOfTheDeadComeBack(e *env, open func() locker) {
 	}
 	a, b, c, d := open(), open(), open(), open()
 	first := e.take(a, "k", want{limit: 2})
+	expiry := time.Now().Add(e.unit - drift(e.unit))
 	e.take(b, "k", want{limit: 2, ttl: e.unit})
-	e.denied(c, "k", want{limit: 2})
+	e.deniedUntil(expiry, c, "k", want{limit: 2})
 	b.die()
 	// One holder lives on and renews its own permit, not that of the other.
 	if err := first.extend(e.long); err != nil {

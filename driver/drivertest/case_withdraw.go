@@ -204,6 +204,7 @@ func callsEndWithTheirContexts(e *env) {
 		}
 	}
 	if e.h.Freeze != nil {
+		e.frozen.Store(true)
 		thaw := e.h.Freeze(e.t)
 		g := e.group()
 		for what, call := range calls {
@@ -220,6 +221,7 @@ func callsEndWithTheirContexts(e *env) {
 		}
 		err := g.join()
 		thaw()
+		e.frozen.Store(false)
 		if err != nil {
 			e.fatalf("%w", err)
 		}

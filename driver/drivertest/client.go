@@ -395,8 +395,8 @@ func watch[T any](ctx context.Context, e *env, what string, call func() (T, erro
 	go func() {
 		start := time.Now()
 		result, err := call()
-		if what != "Listen" && ctx.Err() == nil {
-			e.slowest.observe(time.Since(start))
+		if what != "Listen" {
+			e.observeCall(start)
 		}
 		done <- answer{result, err}
 	}()

@@ -92,10 +92,3 @@ func TestSoundFreezing(t *testing.T) {
 		return h
 	})
 }
-
-func TestRealTime(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes real time")
-	}
-	Run(t, func(t *testing.T) *Harness { return overMemory(t, nil) })
-}

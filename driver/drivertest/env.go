@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -31,7 +32,8 @@ type env struct {
 	patience time.Duration
 	ctx      context.Context // ends with the case
 	cancel   context.CancelFunc
-	slowest  maxDuration // of the calls that the store responded to
+	slowest  maxDuration // of the calls to the store
+	frozen   atomic.Bool // the case itself makes the store hang
 
 	mu       sync.Mutex
 	clients  []*client
@@ -53,7 +55,7 @@ func newEnv(t testing.TB, h *Harness) *env {
 	if err := probe.Close(); err != nil {
 		t.Errorf("Close of a backend that was not used: %v", err)
 	}
-	e.unit = max(h.unit(), e.props.MinTTL)
+	e.unit = max(h.unit(), e.props.MinTTL, raisedUnit(t))
 	e.long = max(time.Minute, 20*e.unit)
 	e.patience = 15*time.Second + 10*e.unit + 2*e.props.LivenessWindow
 	return e
@@ -162,9 +164,19 @@ func (e *env) name(prefix string) string {
 	return prefix + "#" + strconv.Itoa(e.names[prefix])
 }
 
+// observeCall notes the duration of a call to the store. A call that took most of
+// the suite's patience is a hang, not a stall.
+func (e *env) observeCall(start time.Time) {
+	if took := time.Since(start); took < e.patience/2 && !e.frozen.Load() {
+		e.slowest.observe(took)
+	}
+}
+
 // open returns a new client of the store.
 func (e *env) open() *client {
+	start := time.Now()
 	cl := &client{env: e, inner: e.h.Open(e.t)}
+	e.observeCall(start)
 	recorded, r := e.history.record(cl.inner)
 	cl.backend, cl.recorder = e.guard(recorded), r
 	e.mu.Lock()

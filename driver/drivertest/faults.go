@@ -392,6 +392,15 @@ func (f *Faults) listen(ctx context.Context, manager string, handle func(driver.
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	l := &listening{cancel: cancel}
+	// Registered before it is counted, so that BreakListen ends every counted call.
+	f.mu.Lock()
+	f.listens[l] = struct{}{}
+	f.mu.Unlock()
+	defer func() {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		delete(f.listens, l)
+	}()
 	fault, severed := f.arrive(OpListen, func(*Fault) bool { return true })
 	if severed != nil || fault != nil && fault.Kind != Hang {
 		return ErrFault
@@ -399,17 +408,6 @@ func (f *Faults) listen(ctx context.Context, manager string, handle func(driver.
 	if fault != nil {
 		return hang(ctx, fault.removed)
 	}
-	f.mu.Lock()
-	f.listens[l] = struct{}{}
-	if f.severed != nil {
-		cancel(ErrFault)
-	}
-	f.mu.Unlock()
-	defer func() {
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		delete(f.listens, l)
-	}()
 	err := n.Listen(ctx, manager, func(e driver.Event) {
 		f.mu.Lock()
 		drop := f.drop

@@ -106,8 +106,9 @@ func (c Case) saturates() bool {
 // saturate the store run first, one at a time, so that they do not starve the
 // short leases of the others, which run in parallel.
 //
-// A case that fails while the machine is too busy to run this process says
-// nothing, so it is run again on another harness.
+// A case that fails while this process or the store is measured to stall is
+// repeated on a new harness with a longer unit, up to three times. Two holders at
+// once, or a token that does not rise, fail it immediately.
 //
 // The cases wait more than they work, so that -parallel 8 makes them faster on
 // a small machine.

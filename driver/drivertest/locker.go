@@ -200,12 +200,26 @@ func (e *env) take(l locker, key string, w want) *grip {
 // denied checks that a try is refused.
 func (e *env) denied(l locker, key string, w want) {
 	g, err := l.try(key, w)
+	e.wantDenied(key, g, err)
+}
+
+func (e *env) wantDenied(key string, g *grip, err error) {
 	switch {
 	case err == nil:
 		e.fatalf("%q was granted with token %d, but should have been refused", key, g.token)
 	case !errors.Is(err, driver.ErrHeld):
 		e.fatalf("the refusal of %q does not match ErrHeld: %w", key, err)
 	}
+}
+
+// deniedUntil is denied for a key whose holder may expire from the given time on.
+func (e *env) deniedUntil(expiry time.Time, l locker, key string, w want) {
+	g, err := l.try(key, w)
+	if err == nil && time.Now().After(expiry) {
+		e.drop(g)
+		return
+	}
+	e.wantDenied(key, g, err)
 }
 
 // obtain is wait that must succeed.

@@ -90,6 +90,9 @@ func newOperator(e *env) *operator {
 	return o
 }
 
+// margin is the time around an expiry in which no operation starts.
+func (o *operator) margin() time.Duration { return max(opMargin, raisedUnit(o.t)/3) }
+
 // tick brings the model's clock up to date, after waiting until nothing is
 // about to end. Where time is exact there is no doubt.
 func (o *operator) tick() {
@@ -98,7 +101,7 @@ func (o *operator) tick() {
 		return
 	}
 	for {
-		until := o.model.doubt(opMargin)
+		until := o.model.doubt(o.margin())
 		if until == 0 {
 			return
 		}
@@ -192,7 +195,7 @@ func (o *operator) bySession() bool { return o.props.SessionLeases || o.props.Li
 // ttl is a TTL that outlasts the tickets. Where time is exact, it may also be
 // shorter than they are.
 func (o *operator) ttl(detail byte) time.Duration {
-	ttl := max(2*time.Second, 10*o.unit, o.props.LivenessWindow)
+	ttl := max(2*time.Second, 10*max(o.h.unit(), o.props.MinTTL), o.props.LivenessWindow)
 	switch {
 	case o.h.exact:
 		// Nothing ends at the very moment of an operation: operations come at
@@ -481,7 +484,7 @@ func (o *operator) pause(detail byte) {
 	o.steps++
 	o.note("everything ends")
 	// In the store a grant may begin as late as the call for it ended.
-	pass(o.start.Add(o.model.end() + opMargin + o.slowest + 1))
+	pass(o.start.Add(o.model.end() + o.margin() + o.slowest + 1))
 }
 
 // compare checks what the store says of a key.

@@ -1,28 +1,51 @@
 package drivertest
 
 import (
+	"errors"
 	"sync"
 	"testing"
 	"time"
 )
 
-// maxAttempts is how often a test is run on a machine that stands still.
-const maxAttempts = 3
+const (
+	// maxAttempts bounds the runs of a test on a machine that stalls.
+	maxAttempts = 4
+	// maxRaisedUnit bounds the unit of a repeated test, and so its duration.
+	maxRaisedUnit = 6 * time.Second
+)
 
-// attempts runs a test on a harness. If it fails while this process, or a store
-// on the same busy machine, was kept from running for so long that short grants and
-// tickets may have ended for no other reason, or have lasted longer, that says
-// nothing, and it is run again on another harness.
+// errUnsafe marks two holders at once, or a token that does not rise. No stall can
+// cause either.
+var errUnsafe = errors.New("safety violation")
+
+// raisedUnits maps each test that is being repeated to its unit.
+var raisedUnits sync.Map
+
+// raisedUnit returns the unit of a test that is being repeated, or else 0.
+func raisedUnit(tb testing.TB) time.Duration {
+	if unit, ok := raisedUnits.Load(tb); ok {
+		return unit.(time.Duration)
+	}
+	return 0
+}
+
+// attempts runs a test on a harness. A failure is inconclusive if the process or
+// the store was measured to stall for long enough to cost a short lease or a
+// ticket. The test is then repeated on a new harness, with twice the unit.
 func attempts(t *testing.T, open func(t *testing.T) *Harness, run func(*Harness) error) error {
 	t.Helper()
+	defer raisedUnits.Delete(t)
 	for attempt := 1; ; attempt++ {
 		h := open(t)
 		stalled, err := stallsDuring(func() error { return run(h) })
 		stalled = max(stalled, h.slowest)
-		if err == nil || stalled < h.unit()/4 || attempt == maxAttempts {
+		// Several calls must fit into a unit, and some margins do not grow with it.
+		harmless := stalled < min(h.unit()/8, opMargin)
+		if err == nil || errors.Is(err, errUnsafe) || harmless || attempt == maxAttempts {
 			return err
 		}
-		t.Logf("attempt %d failed, but this machine or the store stood still for %v meanwhile: %v", attempt, stalled, err)
+		t.Logf("attempt %d failed, but this machine or the store stalled for %v: %v", attempt, stalled, err)
+		raisedUnits.Store(t, min(h.unit()<<attempt, maxRaisedUnit))
 	}
 }
 

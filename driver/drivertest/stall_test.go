@@ -2,9 +2,12 @@ package drivertest
 
 import (
 	"errors"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/go-dlm/dlm/driver"
 )
 
 func TestStallsDuring(t *testing.T) {
@@ -20,6 +23,35 @@ func TestStallsDuring(t *testing.T) {
 	})
 }
 
+func TestAttemptsRaiseUnitAndWindow(t *testing.T) {
+	const s = time.Second
+	var got [][2]time.Duration
+	err := attempts(t, func(t *testing.T) *Harness { return overMemory(t, nil) }, func(h *Harness) error {
+		h.Unit, h.slowest = s, s
+		e := newEnv(t, h)
+		got = append(got, [2]time.Duration{e.unit, LivenessWindow(t, s)})
+		return errors.Join(ErrFault, e.finish())
+	})
+	want := [][2]time.Duration{{s, s}, {2 * s, 4 * s}, {4 * s, 8 * s}, {6 * s, 12 * s}}
+	if !errors.Is(err, ErrFault) || !slices.Equal(got, want) {
+		t.Errorf("units and windows %v, error %v; want %v and the last failure", got, err, want)
+	}
+}
+
+func TestTwoHoldersAreUnsafe(t *testing.T) {
+	// Each client gets its own store.
+	h := &Harness{Open: func(tb testing.TB) driver.Backend { return overMemory(tb, nil).Open(tb) }}
+	twoHolders := Case{run: func(e *env) {
+		a, b := e.open(), e.open()
+		b.grant(driver.Request{Key: "other", Owner: "b"}) // so that the tokens rise
+		a.grant(driver.Request{Key: "k", Owner: "a"})
+		b.grant(driver.Request{Key: "k", Owner: "b"})
+	}}
+	if err := twoHolders.check(t, h); !errors.Is(err, errUnsafe) {
+		t.Errorf("got %v, want a safety violation", err)
+	}
+}
+
 func TestAttempts(t *testing.T) {
 	boom := errors.New("boom")
 	for _, tt := range []struct {
@@ -32,17 +64,20 @@ func TestAttempts(t *testing.T) {
 		{"success", time.Hour, []error{nil}, 1, nil},
 		{"failure", time.Hour, []error{boom, nil}, 1, boom},
 		{"failure on a machine that stands still", -1, []error{boom, nil}, 2, nil},
-		{"failure whatever the machine does", -1, []error{boom, boom, boom, nil}, 3, boom},
+		{"failure whatever the machine does", -1, []error{boom, boom, boom, boom, nil}, 4, boom},
+		{"safety violation during a stall", -1, []error{errUnsafe, nil}, 1, errUnsafe},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			tries := 0
-			err := attempts(t, func(*testing.T) *Harness { return &Harness{Unit: tt.unit} }, func(*Harness) error {
-				tries++
-				return tt.errs[tries-1]
+			synctest.Test(t, func(t *testing.T) {
+				tries := 0
+				err := attempts(t, func(*testing.T) *Harness { return &Harness{Unit: tt.unit} }, func(*Harness) error {
+					tries++
+					return tt.errs[tries-1]
+				})
+				if !errors.Is(err, tt.want) || tries != tt.tries {
+					t.Errorf("%v after %d attempts, want %v after %d", err, tries, tt.want, tt.tries)
+				}
 			})
-			if !errors.Is(err, tt.want) || tries != tt.tries {
-				t.Errorf("%v after %d attempts, want %v after %d", err, tries, tt.want, tt.tries)
-			}
 		})
 	}
 }
