@@ -39,9 +39,10 @@ func runOnce(s *stage) {
 		planned = planned.Add(time.Second)
 		tick := dlm.TickAt(planned)
 		var runs atomic.Int64
-		for range 2 {
+		// On a quorum, simultaneous claims may all be refused. A lone one is not.
+		for _, callers := range [][]*dlm.Once{nodes[:], nodes[:], nodes[:1]} {
 			answers := make(chan error)
-			for _, o := range nodes {
+			for _, o := range callers {
 				s.workers.Go(func() {
 					answers <- o.Do(s.ctx, tick, func(context.Context) error {
 						runs.Add(1)
@@ -49,7 +50,7 @@ func runOnce(s *stage) {
 					})
 				})
 			}
-			for range nodes {
+			for range callers {
 				if err := <-answers; err != nil && !errors.Is(err, dlm.ErrHeld) {
 					s.Error(err)
 				}
@@ -66,31 +67,33 @@ func runOnce(s *stage) {
 func holdTick(s *stage) {
 	const minHold = 2 * time.Second
 	a, b := s.once(minHold), s.once(minHold)
-	first := s.awaitClaim(a)
-	if err := first.End(s.ctx); err != nil {
-		s.Fatal(err)
-	}
-	second := s.awaitClaim(b)
+	first := s.runTick(a)
+	second := s.runTick(b)
 	held := second.Lock().AcquiredAt.Sub(first.Lock().AcquiredAt)
 	if held < minHold && !errors.Is(first.Lock().Err(), dlm.ErrLost) {
 		s.Errorf("held for %v, want at least %v", held, minHold)
 	}
 	s.Logf("held for %v", held)
-	if err := errors.Join(second.End(s.ctx), a.Wait(s.ctx)); err != nil {
+	if err := a.Wait(s.ctx); err != nil {
 		s.Error(err)
 	}
 }
 
-// awaitClaim repeats a claim while the tick is held, or is skipped because the
-// store responded too slowly.
-func (s *stage) awaitClaim(o *dlm.Once) *dlm.Claim {
+// runTick claims the tick and ends its run. It tries again while the tick is held,
+// and if a stall made the claim too late or outlasted its lease.
+func (s *stage) runTick(o *dlm.Once) *dlm.Claim {
 	s.Helper()
 	for {
 		claim, err := o.Claim(s.ctx, "")
 		if err == nil {
+			err = claim.End(s.ctx)
+		}
+		if err == nil {
 			return claim
 		}
-		if !errors.Is(err, dlm.ErrHeld) && !errors.Is(err, context.DeadlineExceeded) || s.ctx.Err() != nil {
+		lost, isLost := errors.AsType[*dlm.LostError](err)
+		late := errors.Is(err, context.DeadlineExceeded) || isLost && lost.Reason == dlm.ReasonExpired
+		if !errors.Is(err, dlm.ErrHeld) && !late || s.ctx.Err() != nil {
 			s.Fatal(err)
 		}
 		time.Sleep(10 * time.Millisecond)

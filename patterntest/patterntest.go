@@ -36,8 +36,11 @@ var patterns = []pattern{
 // Run runs the suite, each case as a subtest of t. Most run in parallel.
 func Run(t *testing.T, cfg *Config) {
 	t.Helper()
-	// This case renews a short lease, so it runs before those that saturate the store.
-	t.Run("MultiLock/KeptAliveWhileWaiting", func(t *testing.T) { multiKeptAlive(newStage(t, cfg)) })
+	// These saturate the store, so they run alone.
+	t.Run("Semaphore/CapacityChangesUnderLoad", func(t *testing.T) { capacityChangesUnderLoad(newStage(t, cfg)) })
+	t.Run("MultiLock/NothingIsSeenOfARefusal", func(t *testing.T) { multiNothingIsSeen(newStage(t, cfg)) })
+	// This one takes longest, so it starts before the groups.
+	runCases(t, cfg, []testCase{{"MultiLock/KeptAliveWhileWaiting", multiKeptAlive}})
 	for _, p := range patterns {
 		t.Run(p.name, func(t *testing.T) {
 			t.Parallel()

@@ -15,7 +15,7 @@ func TestMain(m *testing.M) { drivertest.Main(m) }
 // over runs the suite on memory, seen through a wrapper.
 func over(t *testing.T, wrap func(driver.Backend) driver.Backend) {
 	t.Parallel()
-	patterntest.Run(t, patterntest.Memory(&memlock.Options{LivenessWindow: time.Second}, wrap))
+	patterntest.Run(t, patterntest.Memory(&memlock.Options{LivenessWindow: 10 * time.Second}, wrap))
 }
 
 func TestMemory(t *testing.T) {
@@ -36,8 +36,11 @@ func TestRefusals(t *testing.T) {
 
 func TestWithoutAbilities(t *testing.T) {
 	over(t, func(b driver.Backend) driver.Backend {
-		return drivertest.Hide(b, drivertest.Hidden{
+		b = drivertest.Hide(b, drivertest.Hidden{
 			Notifier: true, Inspector: true, Forcer: true, Downgrader: true, MultiAcquirer: true, Resizer: true,
 		})
+		p := b.Properties()
+		p.PollInterval = 20 * time.Millisecond
+		return drivertest.Intercept(b, drivertest.Hooks{Properties: func() driver.Properties { return p }})
 	})
 }

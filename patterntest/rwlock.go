@@ -28,14 +28,13 @@ var readWriteCases = []testCase{
 
 // readWriteLocks runs the cases, or checks the refusal.
 func readWriteLocks(t *testing.T, cfg *Config) {
-	s := newStage(t, cfg)
-	if c := s.open(nil); !c.Properties().SharedMode {
-		if _, err := dlm.NewReadWriteLock(c.OptionsManager, "rw"); !errors.Is(err, errors.ErrUnsupported) {
-			t.Errorf("a read-write lock on a store without shared locks: %v", err)
+	runIfSupported(t, cfg, readWriteCases, func(s *stage, c *client) bool {
+		supported := c.Properties().SharedMode
+		if _, err := dlm.NewReadWriteLock(c.OptionsManager, "rw"); !supported && !errors.Is(err, errors.ErrUnsupported) {
+			s.Errorf("a read-write lock on a store without shared locks: %v", err)
 		}
-		return
-	}
-	runCases(t, cfg, readWriteCases)
+		return supported
+	})
 }
 
 // readWrite returns the read-write lock that the cases use.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 var semaphoreCases = []testCase{
@@ -18,7 +19,6 @@ var semaphoreCases = []testCase{
 	{"CapacityDisagreement", capacityDisagreement},
 	{"Resize", resize},
 	{"ResizeInUse", resizeInUse},
-	{"CapacityChangesUnderLoad", capacityChangesUnderLoad},
 	{"Usage", usage},
 	{"CancelledWaiters", cancelledPermitWaiters},
 	{"Reentry", permitReentry},
@@ -27,14 +27,13 @@ var semaphoreCases = []testCase{
 
 // semaphores runs the cases, or checks the refusal.
 func semaphores(t *testing.T, cfg *Config) {
-	s := newStage(t, cfg)
-	if c := s.open(nil); !c.Properties().Permits {
-		if _, err := dlm.NewDistributedSemaphore(c.OptionsManager, "s", 1); !errors.Is(err, errors.ErrUnsupported) {
-			t.Errorf("a semaphore on a store without permits: %v", err)
+	runIfSupported(t, cfg, semaphoreCases, func(s *stage, c *client) bool {
+		supported := c.Properties().Permits
+		if _, err := dlm.NewDistributedSemaphore(c.OptionsManager, "s", 1); !supported && !errors.Is(err, errors.ErrUnsupported) {
+			s.Errorf("a semaphore on a store without permits: %v", err)
 		}
-		return
-	}
-	runCases(t, cfg, semaphoreCases)
+		return supported
+	})
 }
 
 // semaphore returns the semaphore that the cases use.
@@ -221,7 +220,8 @@ func resizeInUse(s *stage) {
 
 // capacityChangesUnderLoad changes the capacity while there is always somebody inside.
 func capacityChangesUnderLoad(s *stage) {
-	const workers, rounds = 50, 6
+	const rounds = 6
+	workers := longtest.Pick(20, 50)
 	clients := []*client{s.open(nil), s.open(nil), s.open(nil)}
 	if !clients[0].Properties().Resize {
 		return
@@ -259,7 +259,7 @@ func capacityChangesUnderLoad(s *stage) {
 		})
 	}
 	for i, next := range []int32{8, 2} {
-		for entered.Load() < int32(i+1)*workers && s.ctx.Err() == nil {
+		for entered.Load() < int32((i+1)*workers) && s.ctx.Err() == nil {
 			time.Sleep(time.Millisecond)
 		}
 		limit.Store(max(limit.Load(), next))

@@ -39,6 +39,20 @@ func runCases(t *testing.T, cfg *Config, cases []testCase) {
 	}
 }
 
+// runIfSupported runs the cases unless the probe reports that the store lacks the
+// pattern. The probe is a subtest, so that its store is closed before they start.
+func runIfSupported(t *testing.T, cfg *Config, cases []testCase, probe func(*stage, *client) bool) {
+	t.Helper()
+	supported := true // -run may leave the probe out
+	t.Run("Support", func(t *testing.T) {
+		s := newStage(t, cfg)
+		supported = probe(s, s.open(nil))
+	})
+	if supported {
+		runCases(t, cfg, cases)
+	}
+}
+
 // stage is what one case runs on.
 type stage struct {
 	*testing.T
