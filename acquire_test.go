@@ -353,7 +353,9 @@ func TestWithdrawalInBackground(t *testing.T) {
 }
 
 // ACQ3: a cancellation that meets the hand-over ends in one of two ways.
-func TestCancelMeetsHandOver(t *testing.T) {
+func TestCancelMeetsHandOver(t *testing.T) { bubble(t, testCancelMeetsHandOver) }
+
+func testCancelMeetsHandOver(t *testing.T) {
 	store := memlock.NewStore()
 	c, other := open(t, store, nil), open(t, store, nil)
 	for i := range 1500 {

@@ -87,7 +87,7 @@ func TestStoreCallTooLate(t *testing.T) {
 	for name, begin := range map[string]func() (*storeCalls, *storeCall){
 		"the manager has closed": func() (*storeCalls, *storeCall) { return closed, closed.begin(t.Context()) },
 		"the caller has given up": func() (*storeCalls, *storeCall) {
-			s := &storeCalls{timeout: time.Second}
+			s := &storeCalls{timeout: time.Hour}
 			return s, s.begin(ended)
 		},
 	} {

@@ -455,7 +455,9 @@ func TestDowngradeWhileClosing(t *testing.T) {
 }
 
 // Of many who end a lock at the same time one succeeds, and nothing is left.
-func TestDowngradeRaces(t *testing.T) {
+func TestDowngradeRaces(t *testing.T) { bubble(t, testDowngradeRaces) }
+
+func testDowngradeRaces(t *testing.T) {
 	c := open(t, memlock.NewStore(), nil)
 	rw := c.rw(t)
 	for range 200 {

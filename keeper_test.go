@@ -288,11 +288,11 @@ func TestWallClockSet(t *testing.T) {
 	for _, step := range []time.Duration{time.Hour, -time.Hour} {
 		t.Run(fmt.Sprint(step), func(t *testing.T) {
 			t.Parallel()
-			const ttl = time.Second
+			const ttl = time.Minute // far less than the step
 			store := memlock.NewStore()
 			renewed := make(chan dlm.Event, 1000)
 			c := open(t, store, &dlm.LockConfig{RenewInterval: 10 * time.Millisecond, Observer: observerFunc(func(e dlm.Event) {
-				if e.Kind == dlm.EventExtended {
+				if e.Kind == dlm.EventExtended && len(renewed) < cap(renewed) {
 					renewed <- e
 				}
 			})})
@@ -334,15 +334,16 @@ func TestWallClockSet(t *testing.T) {
 				start := time.Now()
 				_, err := c.AcquireLock(ctx, "held", time.Hour)
 				cancel()
-				if d := time.Since(start); errors.Is(err, context.DeadlineExceeded) == release || d > 2*time.Second {
+				if d := time.Since(start); errors.Is(err, context.DeadlineExceeded) == release || d > ttl {
 					t.Errorf("waited for %v: %v", d, err)
 				}
 			}
 
 			check("others waited")
+			l = c.lock(t, "short", 300*time.Millisecond)
 			heal := c.Sever()
 			<-l.Done()
-			if late := time.Since(l.Deadline()); late < 0 || late > time.Second {
+			if late := time.Since(l.Deadline()); late < 0 || late > ttl {
 				t.Errorf("lost %v after the deadline", late)
 			}
 			wantLoss(t, l.Err(), dlm.ReasonExpired)

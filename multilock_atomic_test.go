@@ -422,7 +422,9 @@ func TestMultiInOneStepWhileClosing(t *testing.T) {
 }
 
 // The answer comes just as the manager closes: whoever is faster, nothing is left.
-func TestMultiInOneStepRacesClose(t *testing.T) {
+func TestMultiInOneStepRacesClose(t *testing.T) { bubble(t, testMultiInOneStepRacesClose) }
+
+func testMultiInOneStepRacesClose(t *testing.T) {
 	for range 100 {
 		store := memlock.NewStore()
 		c, other := open(t, store, nil), open(t, store, nil)

@@ -165,6 +165,7 @@ func TestBatcher(t *testing.T) {
 			for _, c := range calls {
 				<-c.done
 			}
+			slices.Sort(s.sent) // the first two are sent concurrently
 			s.want(t, "(A B C D E F G H I J)", "(K L M N O P Q R S T)", "U")
 		}},
 		{"requests that hang do not hold up others for long", func(t *testing.T, s *store) {

@@ -75,6 +75,10 @@ func TestTurns(t *testing.T) {
 // Whose turn comes while it gives up passes it on.
 func TestTurnIsPassedOn(t *testing.T) {
 	t.Parallel()
+	synctest.Test(t, testTurnIsPassedOn)
+}
+
+func testTurnIsPassedOn(t *testing.T) {
 	for range 200 {
 		ts := NewTurns(1)
 		leave, err := ts.Take(t.Context(), "k")
