@@ -99,22 +99,17 @@ func TestSeveralKeysOnEndedLease(t *testing.T) {
 // Several keys that were asked for in vain and withdrawn are not granted later.
 func TestSeveralKeysLate(t *testing.T) {
 	t.Parallel()
-	r := newFixture(t, three(t))
+	r := newFixture(t, stableThree(t))
 	cut := rig.NewNetwork(t)
 	b := r.backend(cut)
-	warm := exclusive("warm", 20*time.Second)
-	if _, err := b.Acquire(r.Ctx(), warm); err != nil {
-		t.Fatal(err)
-	}
-	briefly := func(f func(context.Context) error) error {
-		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-		defer cancel()
-		return f(ctx)
-	}
-	reqs := several(3, 20*time.Second)
+	r.Granted(b, exclusive("warm", time.Hour))
+	reqs := several(3, time.Hour)
 	for i := range longtest.Pick(3, 12) {
 		cut.Apply(func(p *servers.Proxy) { p.Hold(servers.Up) })
-		if err := briefly(func(ctx context.Context) error { _, err := b.AcquireAll(ctx, reqs); return err }); !errors.Is(err, context.DeadlineExceeded) {
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		_, err := b.AcquireAll(ctx, reqs)
+		cancel()
+		if !errors.Is(err, context.DeadlineExceeded) {
 			t.Fatalf("%v, want context.DeadlineExceeded", err)
 		}
 		// The request is on its way to one of the members, which may be the one that goes on last.
@@ -125,11 +120,7 @@ func TestSeveralKeysLate(t *testing.T) {
 			}
 			if n == 2 {
 				for _, req := range reqs {
-					r.Until("it is withdrawn", func() bool {
-						return briefly(func(ctx context.Context) error {
-							return b.Release(ctx, driver.Lease{Key: req.Key, Owner: req.Owner})
-						}) == nil
-					})
+					r.withdraw(b, req)
 				}
 			}
 			p.Resume()

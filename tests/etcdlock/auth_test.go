@@ -19,7 +19,7 @@ import (
 // expireTokens waits until all tokens issued so far have expired. Using a token
 // extends it, so each attempt leaves a newer one unused for longer.
 func (r *fixture) expireTokens() {
-	idle := 2 * time.Second
+	idle := 5 * time.Second
 	r.Until("tokens expire", func() bool {
 		resp, err := r.admin.Authenticate(r.Ctx(), "app", "secret")
 		r.Must(err)
@@ -32,7 +32,7 @@ func (r *fixture) expireTokens() {
 
 func TestAuthTokenExpires(t *testing.T) {
 	t.Parallel()
-	r := newFixture(t, own(1, servers.EtcdConfig{Old: true, Args: []string{"--auth-token-ttl", "2", "--bcrypt-cost", "4"}})(t))
+	r := newFixture(t, own(1, servers.EtcdConfig{Old: true, Args: []string{"--auth-token-ttl", "5", "--bcrypt-cost", "4"}})(t))
 	r.enableAuth(clientv3.PermissionType(clientv3.PermReadWrite), r.prefix)
 	client := connect(t, r.members, nil, login("app"))
 	etcdlock.EnableTokenRefresh(client)

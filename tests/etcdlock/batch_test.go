@@ -4,8 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
+	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -110,15 +111,50 @@ func TestSharedWithoutRights(t *testing.T) {
 	})
 }
 
+// keysInFlight tracks a client's requests for the locks k0, k1 and so on.
+type keysInFlight struct {
+	mu    sync.Mutex
+	calls []string
+}
+
+func (k *keysInFlight) record(ctx context.Context, call string, send func(context.Context) error) error {
+	k.mu.Lock()
+	i := len(k.calls)
+	k.calls = append(k.calls, call)
+	k.mu.Unlock()
+	err := send(ctx)
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.calls[i] = ""
+	return err
+}
+
+var numberedKey = regexp.MustCompile(`/k\d+`)
+
+// count returns the number of locks with such an operation in flight.
+func (k *keysInFlight) count(op string) int {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	keys := map[string]bool{}
+	for _, call := range k.calls {
+		if strings.Contains(call, op) {
+			for _, key := range numberedKey.FindAllString(call, -1) {
+				keys[key] = true
+			}
+		}
+	}
+	return len(keys)
+}
+
 // Calls that share a request come back when their own contexts end, and can be
 // withdrawn while it is still on its way.
 func TestSharedIsGivenUp(t *testing.T) {
 	versions(t, func(t *testing.T, start func(testing.TB) []*servers.Etcd) {
 		r := newFixture(t, start(t))
 		cut := rig.NewNetwork(t)
-		var sent atomic.Int64
-		b := r.backend(cut, underWay(func(int64) { sent.Add(1) }))
-		warm, err := b.Acquire(r.Ctx(), exclusive("warm", 20*time.Second))
+		var sent keysInFlight
+		b := r.backend(cut, intercept(sent.record))
+		warm, err := b.Acquire(r.Ctx(), exclusive("warm", time.Hour))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -129,23 +165,18 @@ func TestSharedIsGivenUp(t *testing.T) {
 		for range 5 {
 			p.Hold(servers.Up)
 			const callers = 20
-			var wg sync.WaitGroup
+			var cancels []func() error
 			for i := range callers {
-				wg.Go(func() {
-					patience := time.Duration(100+10*i) * time.Millisecond
-					ctx, cancel := context.WithTimeout(t.Context(), patience)
-					defer cancel()
-					start := time.Now()
-					if _, err := b.Acquire(ctx, exclusive(fmt.Sprint("k", i), 20*time.Second)); !errors.Is(err, context.DeadlineExceeded) {
-						t.Errorf("k%d: %v", i, err)
-					}
-					if late := time.Since(start) - patience; late > 2*time.Second {
-						t.Errorf("k%d came back after %v more", i, late)
-					}
-				})
+				cancels = append(cancels, r.startAcquire(b, exclusive(fmt.Sprint("k", i), time.Hour)))
 			}
-			wg.Wait()
-			sent.Store(0)
+			r.Until("the requests are in flight", func() bool { return sent.count("request_put") == callers })
+			for i, cancel := range cancels {
+				if err := cancel(); !errors.Is(err, context.Canceled) {
+					t.Errorf("k%d: %v, want context.Canceled", i, err)
+				}
+			}
+			r.Until("the requests are canceled", func() bool { return sent.count("request_put") == 0 })
+			var wg sync.WaitGroup
 			for i := range callers {
 				wg.Go(func() {
 					if err := b.Release(r.Ctx(), driver.Lease{Key: fmt.Sprint("k", i), Owner: "o"}); err != nil {
@@ -153,7 +184,7 @@ func TestSharedIsGivenUp(t *testing.T) {
 					}
 				})
 			}
-			r.Until("the withdrawals are on their way", func() bool { return sent.Load() >= callers })
+			r.Until("the withdrawals are on their way", func() bool { return sent.count("request_delete_range") == callers })
 			p.Resume()
 			wg.Wait()
 		}

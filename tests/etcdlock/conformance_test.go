@@ -15,7 +15,11 @@ import (
 // harness is the harness of a cluster that each client reaches through proxies
 // of its own.
 func harness(tb testing.TB, members []*servers.Etcd) *drivertest.Harness {
-	opts := &etcdlock.Options{Prefix: newPrefix(), WaiterTTL: 2 * time.Second}
+	return harnessWith(tb, members, drivertest.LivenessWindow(tb, unit))
+}
+
+func harnessWith(tb testing.TB, members []*servers.Etcd, waiterTTL time.Duration) *drivertest.Harness {
+	opts := &etcdlock.Options{Prefix: newPrefix(), WaiterTTL: waiterTTL}
 	return rig.Harness(tb, unit, func(n *rig.Network) (driver.Backend, error) {
 		return etcdlock.New(connect(tb, members, n), opts)
 	})
@@ -35,5 +39,5 @@ func TestConformanceSingle(t *testing.T) { conformance(t, single) }
 func TestOperations(t *testing.T) {
 	t.Parallel()
 	members := single(t)
-	rig.Operations(t, longtest.Pick[uint64](3, 10), func(t *testing.T) *drivertest.Harness { return harness(t, members) })
+	rig.Operations(t, longtest.Pick[uint64](3, 10), func(t *testing.T) *drivertest.Harness { return harnessWith(t, members, 5*unit) })
 }

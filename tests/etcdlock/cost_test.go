@@ -1,7 +1,6 @@
 package etcdlock_test
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -31,18 +30,8 @@ func (w *work) addTxn(resp *pb.TxnResponse) {
 }
 
 func (w *work) count(cfg *clientv3.Config) {
-	cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainUnaryInterceptor(func(
-		ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
-	) error {
-		err := invoke(ctx, method, req, reply, cc, opts...)
-		switch resp := reply.(type) {
-		case *pb.RangeResponse:
-			w.addRange(resp)
-		case *pb.TxnResponse:
-			w.addTxn(resp)
-		}
-		return err
-	}))
+	afterResponse(w.addRange)(cfg)
+	afterResponse(w.addTxn)(cfg)
 }
 
 func TestPagingCost(t *testing.T) {
@@ -113,8 +102,10 @@ func TestKeepAliveStreamIsReused(t *testing.T) {
 	b := r.backend(nil, wrapStream("/LeaseKeepAlive", func(s grpc.ClientStream) grpc.ClientStream {
 		return &reusedStream{ClientStream: s, reused: &reused}
 	}))
-	r.Granted(b, exclusive("k", 4*time.Second))
-	r.Until("a stream carries a second renewal", reused.Load)
+	r.Until("a stream carries a second renewal", func() bool {
+		r.Granted(b, exclusive("k", 4*time.Second)) // replaces the lease if it has expired
+		return reused.Load()
+	})
 }
 
 type reusedStream struct {

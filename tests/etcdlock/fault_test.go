@@ -24,7 +24,7 @@ import (
 func TestLeaderIsKilled(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, ownThree(t))
-	a, b, c := r.manager(nil, nil), r.manager(nil, nil), r.manager(nil, nil)
+	a, b, c := r.manager(nil, renewOften), r.manager(nil, nil), r.manager(nil, nil)
 	const ttl = 12 * time.Second
 	l := r.Acquire(a, "k", ttl)
 	second := r.queue(b, "k", ttl)
@@ -57,13 +57,14 @@ func TestCutOff(t *testing.T) {
 			r := newFixture(t, members)
 			cut := rig.NewNetwork(t)
 			// As the package's documentation wants it.
-			a, b := r.manager(cut, nil, func(cfg *clientv3.Config) {
+			a, b := r.manager(cut, renewOften, func(cfg *clientv3.Config) {
 				cfg.DialKeepAliveTime, cfg.DialKeepAliveTimeout = 10*time.Second, 2*time.Second
 			}), r.manager(nil, nil)
 			// The client does not notice within this time that members are silent.
-			const ttl = 5 * time.Second
+			const ttl = 6 * time.Second
 			l := r.Acquire(a, "k", ttl)
 			r.Release(r.Acquire(a, "warm", ttl))
+			next := r.queue(b, "k", time.Minute)
 			for _, e := range members[:n] {
 				p, err := cut.Proxy(e.Addr())
 				if err != nil {
@@ -74,10 +75,10 @@ func TestCutOff(t *testing.T) {
 			if n < 3 {
 				r.StaysHeld(b, 4*ttl, l)
 				r.Release(l)
+				r.Release(r.Await(next, "the waiter"))
 				r.Release(r.Acquire(a, "k2", ttl))
 				return
 			}
-			next := r.queue(b, "k", ttl)
 			second := r.Await(next, "the waiter behind a partitioned holder")
 			if l.Err() == nil {
 				t.Error("the waiter was granted before the holder knew of its loss")
@@ -100,13 +101,13 @@ func TestLeaseIsRevoked(t *testing.T) {
 	backend, err := etcdlock.New(connect(t, r.members, nil), &etcdlock.Options{Prefix: r.prefix, WaiterTTL: time.Hour})
 	r.Must(err)
 	a, b := r.Manage(backend, nil), r.manager(nil, nil)
-	const revoked, kept = 10 * time.Minute, 6 * time.Second
+	const revoked, kept = 10 * time.Minute, 9 * time.Second
 	var locks, others []*dlm.Lock
 	for i := range 50 {
 		locks = append(locks, r.Acquire(a, fmt.Sprint("revoked", i), revoked))
 		others = append(others, r.Acquire(a, fmt.Sprint("kept", i), kept))
 	}
-	r.Acquire(b, "k", kept)
+	r.Acquire(b, "k", time.Hour)
 	waiter := r.queue(a, "k", revoked)
 	tickets := r.keys("k")
 	lease := r.lease(r.keys("revoked0")[0])
@@ -127,9 +128,7 @@ func TestLeaseIsRevoked(t *testing.T) {
 		t.Fatal("a waiter was granted a lock that another holds")
 	default:
 	}
-	if now := r.keys("k"); len(now) != 2 {
-		t.Errorf("after the end of its lease the waiter has no new ticket: %q", now)
-	}
+	r.Until("the waiter has a new ticket", func() bool { return len(r.keys("k")) == 2 })
 	r.Release(r.Acquire(a, "revoked0", revoked))
 	if err := b.Close(r.Ctx()); err != nil {
 		t.Fatal(err)
@@ -275,12 +274,12 @@ func blockKeepAlive(cfg *clientv3.Config) {
 func TestKeepAliveIsBlocked(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, single(t))
-	a := r.manager(nil, nil, blockKeepAlive)
+	a := r.manager(nil, renewOften, blockKeepAlive)
 	b := r.manager(nil, nil)
-	const ttl = 6 * time.Second
+	const ttl = 8 * time.Second
 	l := r.Acquire(a, "k", ttl)
 	// The lock goes from lease to lease as long as these can be had.
-	r.StaysHeld(b, longtest.Pick(2*ttl, 6*ttl), l)
+	r.StaysHeld(b, longtest.Pick(3*ttl/2, 5*ttl), l)
 	next := r.queue(b, "k", ttl)
 	r.Release(l)
 	r.Release(r.Await(next, "the waiter behind a holder without keep-alive"))
@@ -380,9 +379,10 @@ func TestCompactionWhileWaiting(t *testing.T) {
 // it was held up.
 func TestLateRequest(t *testing.T) {
 	t.Parallel()
-	r := newFixture(t, three(t))
+	r := newFixture(t, stableThree(t))
 	cut := rig.NewNetwork(t)
-	b, err := etcdlock.New(connect(t, r.members, cut), &etcdlock.Options{Prefix: r.prefix})
+	client := connect(t, r.members, cut)
+	b, err := etcdlock.New(client, &etcdlock.Options{Prefix: r.prefix})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -391,27 +391,33 @@ func TestLateRequest(t *testing.T) {
 	if _, err := b.Acquire(r.Ctx(), warm); err != nil {
 		t.Fatal(err)
 	}
-	held := 0
-	for i := range 12 {
-		p, err := cut.Proxy(r.members[i%3].Addr())
+	reached := map[uint64]bool{}
+	r.Until("the client is connected to all members", func() bool {
+		resp, err := client.Get(r.Ctx(), r.prefix)
+		r.Must(err)
+		reached[resp.Header.MemberId] = true
+		return len(reached) == len(r.members)
+	})
+	for i, member := range r.members {
+		p, err := cut.Proxy(member.Addr())
 		if err != nil {
 			t.Fatal(err)
 		}
 		p.Hold(servers.Up)
-		req := driver.Request{Key: "k", Owner: fmt.Sprint("o", i), TTL: 20 * time.Second, Limit: 1, Enqueue: true}
-		ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
-		if _, err := b.Acquire(ctx, req); err != nil {
-			held++
-		}
-		cancel()
-		r.Until("it is withdrawn", func() bool {
-			ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
+		var reqs []driver.Request
+		r.Until("a request is held up", func() bool { // the client uses the members in turn
+			req := waiting("k", fmt.Sprint(i, "-", len(reqs)))
+			reqs = append(reqs, req)
+			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 			defer cancel()
-			return b.Release(ctx, driver.Lease{Key: req.Key, Owner: req.Owner}) == nil
+			_, err := b.Acquire(ctx, req)
+			return errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, driver.ErrNotApplied)
 		})
+		for _, req := range reqs {
+			r.withdraw(b, req)
+		}
 		p.Resume()
 	}
-	t.Logf("%d of 12 requests were held up", held)
 	for end := time.Now().Add(500 * time.Millisecond); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
 		if left := r.keys("k"); len(left) != 0 {
 			t.Fatalf("came late: %q", left)

@@ -23,7 +23,7 @@ func newPrefix() string { return rig.Namespace() + "/" }
 // clientConfig is how tests reach members.
 func clientConfig(members []*servers.Etcd) clientv3.Config {
 	return clientv3.Config{
-		Endpoints: servers.EtcdAddrs(members), Logger: zap.NewNop(), DialTimeout: 5 * time.Second, TLS: tlsOf(members),
+		Endpoints: servers.EtcdAddrs(members), Logger: zap.NewNop(), DialTimeout: rig.Timeout, TLS: tlsOf(members),
 	}
 }
 
@@ -66,6 +66,33 @@ func newFixture(t *testing.T, members []*servers.Etcd) *fixture {
 func (r *fixture) manager(cut *rig.Network, cfg *dlm.LockConfig, change ...func(*clientv3.Config)) *dlm.Manager {
 	r.Helper()
 	return r.Manage(r.backend(cut, change...), cfg)
+}
+
+// renewOften keeps a lock's deadline as far ahead as its lease allows, so that a
+// short TTL survives a stall.
+var renewOften = &dlm.LockConfig{RenewInterval: 300 * time.Millisecond}
+
+// startAcquire starts a call, and returns a function that cancels it and returns its error.
+func (r *fixture) startAcquire(b driver.Backend, req driver.Request) (cancel func() error) {
+	ctx, stop := context.WithCancel(r.Ctx())
+	done := make(chan error, 1)
+	go func() { done <- errOf(b.Acquire(ctx, req)) }()
+	return func() error {
+		stop()
+		return <-done
+	}
+}
+
+// withdraw withdraws a request while some members hang. Each attempt gets more time.
+func (r *fixture) withdraw(b driver.Backend, req driver.Request) {
+	r.Helper()
+	var timeout time.Duration
+	r.Until("the request is withdrawn", func() bool {
+		timeout += 50 * time.Millisecond
+		ctx, cancel := context.WithTimeout(r.Context(), timeout)
+		defer cancel()
+		return b.Release(ctx, driver.Lease{Key: req.Key, Owner: req.Owner}) == nil
+	})
 }
 
 // queue has a manager wait for a key, and returns when its ticket is there.

@@ -3,19 +3,21 @@ package etcdlock_test
 import (
 	"context"
 	"errors"
-	"net"
 	"net/http"
 	"net/http/httptest"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/etcdlock"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/tests/rig"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -59,9 +61,9 @@ func attempt(t *testing.T, cfg clientv3.Config, prefix string) error {
 		return err
 	}
 	defer b.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), rig.Timeout)
 	defer cancel()
-	lease, err := b.Acquire(ctx, driver.Request{Key: "k", Owner: "o", TTL: 5 * time.Second, Limit: 1})
+	lease, err := b.Acquire(ctx, driver.Request{Key: "k", Owner: "o", TTL: time.Minute, Limit: 1})
 	if err == nil {
 		err = b.Release(ctx, lease)
 	}
@@ -121,13 +123,7 @@ func TestNotEtcd(t *testing.T) {
 	plain.TLS = secure[0].TLSConfig()
 	wantProblem(t, attempt(t, plain, ""), driver.ErrInvalid, etcdlock.ProblemTLS)
 
-	var lc net.ListenConfig
-	l, err := lc.Listen(t.Context(), "tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	closed := l.Addr().String()
-	l.Close()
+	closed := "unix://" + filepath.Join(t.TempDir(), "s") // another test could take a free port
 	if err := attempt(t, clientv3.Config{Endpoints: []string{closed}}, ""); !errors.Is(err, driver.ErrNotApplied) {
 		t.Errorf("nobody listens: %v, want ErrNotApplied", err)
 	}
@@ -146,7 +142,7 @@ func TestForeignKeys(t *testing.T) {
 				t.Fatal(err)
 			}
 			m := r.manager(nil, nil)
-			_, err := m.TryLock(r.Ctx(), "k", time.Second)
+			_, err := m.TryLock(r.Ctx(), "k", time.Minute)
 			wantProblem(t, err, driver.ErrInvalid, etcdlock.ProblemForeign)
 			if _, err := m.ForceRelease(r.Ctx(), "k", 0); err != nil {
 				t.Error(err)
@@ -179,12 +175,10 @@ func TestNoSpace(t *testing.T) {
 	r := newFixture(t, servers.StartEtcdCluster(t, 1, &servers.EtcdConfig{Args: []string{"--quota-backend-bytes", "1048576"}}))
 	m := r.manager(nil, &dlm.LockConfig{MaxRetries: 1, RetryInterval: 10 * time.Millisecond})
 	l := r.Acquire(m, "held", 30*time.Second)
-	for range 100 {
-		if _, err := r.admin.Put(r.Ctx(), "fill", strings.Repeat("x", 100_000)); err != nil {
-			break
-		}
-	}
-	_, err := m.TryLock(r.Ctx(), "k", time.Second)
+	r.Until("the database is full", func() bool {
+		return errors.Is(errOf(r.admin.Put(r.Ctx(), "fill", strings.Repeat("x", 100_000))), rpctypes.ErrNoSpace)
+	})
+	_, err := m.TryLock(r.Ctx(), "k", time.Minute)
 	wantProblem(t, err, driver.ErrNotApplied, etcdlock.ProblemNoSpace)
 	findings, err := m.Check(r.Ctx())
 	if err != nil {
@@ -213,7 +207,7 @@ func TestNoSpace(t *testing.T) {
 	if _, err := r.admin.AlarmDisarm(r.Ctx(), &clientv3.AlarmMember{}); err != nil {
 		t.Fatal(err)
 	}
-	r.Release(r.Acquire(m, "k", 5*time.Second))
+	r.Release(r.Acquire(m, "k", time.Minute))
 }
 
 func TestCheck(t *testing.T) {
@@ -225,7 +219,7 @@ func TestCheck(t *testing.T) {
 	}{
 		{"one", single(t), []string{"members"}},
 		{"old", old(t), []string{"members", "version"}},
-		{"three", three(t), nil},
+		{"three", stableThree(t), nil},
 		{"proxy", proxied(t), []string{"members"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {

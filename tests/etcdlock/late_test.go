@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -120,7 +121,7 @@ func (r *fixture) lateTicket() (arrive func(), change func(*clientv3.Config)) {
 			}
 		}, intercept(func(ctx context.Context, call string, send func(context.Context) error) error {
 			if creates(call) && late == nil {
-				late = func() error { return send(ctx) }
+				late = func() error { return send(context.WithoutCancel(ctx)) }
 				return errNoAnswer
 			}
 			return send(ctx)
@@ -188,6 +189,16 @@ func TestTicketComesBeforeRelease(t *testing.T) {
 	r.nothingLeft()
 }
 
+// understateTTL reports new leases of one TTL as shorter, in seconds. The client
+// soon finds them about to expire, but they survive a stall.
+func understateTTL(granted, reported int64) func(*clientv3.Config) {
+	return afterResponse(func(resp *pb.LeaseGrantResponse) {
+		if resp.TTL == granted {
+			resp.TTL = reported
+		}
+	})
+}
+
 // A waiter whose lease is about to end gets another one. If he is granted the lock
 // meanwhile, it does not end earlier for that.
 func TestGrantOvertakesRescue(t *testing.T) {
@@ -200,22 +211,21 @@ func TestGrantOvertakesRescue(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var leases atomic.Int64
-	rescuing, granted := make(chan struct{}), make(chan struct{})
-	client := connect(t, r.members, nil, blockKeepAlive, intercept(func(ctx context.Context, call string, send func(context.Context) error) error {
-		if strings.Contains(call, "LeaseGrant") && strings.Contains(call+" ", "TTL:2 ") && leases.Add(1) == 2 {
+	var queued atomic.Bool
+	rescuing := make(chan struct{})
+	granted, grant := context.WithCancel(t.Context())
+	defer grant()
+	b := r.backend(nil, blockKeepAlive, understateTTL(20, 2), intercept(func(ctx context.Context, call string, send func(context.Context) error) error {
+		if strings.Contains(call, "LeaseGrant") && queued.CompareAndSwap(true, false) {
 			close(rescuing)
-			<-granted
+			<-granted.Done()
 		}
 		return send(ctx)
 	}))
-	b, err := etcdlock.New(client, &etcdlock.Options{Prefix: r.prefix, WaiterTTL: 2 * time.Second})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { b.Close() })
-	req := exclusive("k", time.Minute)
+	req := exclusive("k", time.Hour)
 	req.Enqueue = true
+	wantHeld(t, b, req)
+	queued.Store(true)
 	r.Until("the waiter's lease is about to end", func() bool {
 		wantHeld(t, b, req)
 		select {
@@ -232,7 +242,7 @@ func TestGrantOvertakesRescue(t *testing.T) {
 		t.Fatal(err)
 	}
 	lease := r.lease(r.keys("k")[0])
-	close(granted)
+	grant()
 	for end := time.Now().Add(500 * time.Millisecond); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
 		if r.lease(r.keys("k")[0]) != lease {
 			t.Fatal("the grant was moved to another lease")
@@ -259,11 +269,11 @@ func TestAnswerIsOlderThanDeletion(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
 			r := newFixture(t, single(t))
-			var lose, asking atomic.Bool
+			var lose, asking, purging atomic.Bool
 			deleting, read, deleted := make(chan struct{}), make(chan struct{}), make(chan struct{})
 			b := r.backend(nil, loseAnswers(&lose), intercept(func(ctx context.Context, call string, send func(context.Context) error) error {
 				switch {
-				case deletes(call):
+				case deletes(call) && purging.CompareAndSwap(false, true):
 					close(deleting)
 					<-read
 					// The answer to the deletion is taken before the one that is held back.

@@ -179,6 +179,21 @@ func intercept(f func(ctx context.Context, call string, send func(context.Contex
 	}
 }
 
+// afterResponse passes a client's responses of one type to f, which may change them.
+func afterResponse[T any](f func(*T)) func(*clientv3.Config) {
+	return func(cfg *clientv3.Config) {
+		cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainUnaryInterceptor(func(
+			ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+		) error {
+			err := invoke(ctx, method, req, reply, cc, opts...)
+			if resp, ok := reply.(*T); ok {
+				f(resp)
+			}
+			return err
+		}))
+	}
+}
+
 var errNoAnswer = status.Error(codes.Unknown, "the answer is lost")
 
 // loseAnswers has a client lose the answers to what writes a ticket, for as long as it is

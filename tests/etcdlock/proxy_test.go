@@ -52,7 +52,7 @@ func TestProxyCacheIsNotUsed(t *testing.T) {
 func TestProxyKeepsLocksAndPlaces(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, proxied(t))
-	a, b := r.manager(nil, nil), r.manager(nil, nil)
+	a, b := r.manager(nil, renewOften), r.manager(nil, nil)
 	const ttl = 6 * time.Second
 	l, longer := r.Acquire(a, "k", ttl), r.Acquire(a, "longer", ttl+2*time.Second)
 	waiter := r.queue(b, "k", ttl)
@@ -92,8 +92,8 @@ func (s replayedKeepAlive) RecvMsg(m any) error {
 func TestProxyKeepAliveIsVerified(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, proxied(t))
-	const ttl = 6 * time.Second
-	a := r.manager(nil, nil, wrapStream("/LeaseKeepAlive", func(s grpc.ClientStream) grpc.ClientStream {
+	const ttl = 8 * time.Second
+	a := r.manager(nil, renewOften, wrapStream("/LeaseKeepAlive", func(s grpc.ClientStream) grpc.ClientStream {
 		return replayedKeepAlive{s, ttl, make(chan int64, 100)}
 	}))
 	r.StaysHeld(r.manager(nil, nil), ttl+3*time.Second, r.Acquire(a, "k", ttl))

@@ -18,6 +18,9 @@ var (
 	ownThree  = own(3, servers.EtcdConfig{})
 
 	single, old, three = shared(ownSingle), shared(ownOld), shared(ownThree)
+
+	// stableThree keeps its leader when a member stalls, for calls that nothing retries.
+	stableThree = shared(own(3, servers.EtcdConfig{Args: []string{"--election-timeout", "5000"}}))
 )
 
 func own(n int, cfg servers.EtcdConfig) starter {

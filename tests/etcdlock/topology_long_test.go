@@ -3,6 +3,7 @@
 package etcdlock_test
 
 import (
+	"context"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -71,10 +72,13 @@ func TestThousandWaiters(t *testing.T) {
 func TestFewAskAtOnce(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, single(t))
-	var most atomic.Int64
-	b := r.backend(nil, underWay(func(n int64) {
+	var inFlight, most atomic.Int64
+	b := r.backend(nil, intercept(func(ctx context.Context, _ string, send func(context.Context) error) error {
+		n := inFlight.Add(1)
+		defer inFlight.Add(-1)
 		for old := most.Load(); n > old && !most.CompareAndSwap(old, n); old = most.Load() {
 		}
+		return send(ctx)
 	}))
 	if _, err := b.Acquire(r.Ctx(), exclusive("k", 20*time.Second)); err != nil {
 		t.Fatal(err)

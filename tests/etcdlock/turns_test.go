@@ -4,12 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync/atomic"
 	"testing"
 	"time"
-
-	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc"
 
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/tests/rig"
@@ -36,15 +32,9 @@ func TestWaiterWritesOnce(t *testing.T) {
 			req.Owner, req.Enqueue = fmt.Sprint("waiter", i), true
 			if !answered {
 				p.Hold(servers.Down)
-				ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-				done := make(chan error, 1)
-				go func() {
-					_, err := b.Acquire(ctx, req)
-					done <- err
-				}()
+				cancel := r.startAcquire(b, req)
 				r.Until("the ticket is made", func() bool { return len(r.keys("k")) == i+2 })
-				cancel()
-				if err := <-done; err == nil {
+				if cancel() == nil {
 					t.Fatal("it was answered")
 				}
 				p.Resume()
@@ -71,19 +61,5 @@ func wantHeld(t *testing.T, b driver.Backend, req driver.Request) {
 	_, err := b.Acquire(ctx, req)
 	if _, ok := errors.AsType[*driver.HeldError](err); !ok {
 		t.Errorf("%s: %v", req.Owner, err)
-	}
-}
-
-// underWay tells how many calls of a client are under way whenever one begins.
-func underWay(tell func(int64)) func(*clientv3.Config) {
-	var now atomic.Int64
-	return func(cfg *clientv3.Config) {
-		cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainUnaryInterceptor(func(
-			ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
-		) error {
-			tell(now.Add(1))
-			defer now.Add(-1)
-			return invoke(ctx, method, req, reply, cc, opts...)
-		}))
 	}
 }
