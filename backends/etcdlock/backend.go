@@ -31,6 +31,7 @@ type Backend struct {
 	puts, deletes *batch.Sender[txn, result]
 	permitTries   *flow.Turns
 	queueReads    *flow.Turns
+	failover      *failoverDetector
 
 	version   atomic.Pointer[string] // of the server, once it has been accepted
 	proxied   atomic.Pointer[bool]   // whether the endpoints are gRPC proxies, once known
@@ -86,6 +87,7 @@ func newBackend(client *clientv3.Client, opts Options) *Backend {
 		entries: make(map[entryID]*entry), slots: make(map[string]*slots), dropping: make(map[ownedName]int),
 		listeners: make(map[string]*listener), missed: make(map[string][]driver.Event),
 	}
+	b.failover = &failoverDetector{tasks: b.tasks, poll: b.pollTerm}
 	b.puts, b.deletes, b.sessions = newSender(b.commit), newSender(b.commit), b.newSessionPool()
 	return b
 }

@@ -84,8 +84,18 @@ func (b *Backend) queueOp(key string, opts ...clientv3.OpOption) clientv3.Op {
 	return clientv3.OpGet(lockBase(b.opts.Prefix, key), opts...)
 }
 
-// commit sends a transaction. Its error is not classified.
-func (b *Backend) commit(ctx context.Context, t txn) (_ result, err error) {
+// commit sends a transaction, and gives up after a failover. Its error is not classified.
+func (b *Backend) commit(ctx context.Context, t txn) (result, error) {
+	ctx, stop := b.failover.watch(ctx)
+	defer stop()
+	r, err := b.send(ctx, t)
+	if err != nil && errors.Is(context.Cause(ctx), errLeaderChanged) {
+		err = errLeaderChanged
+	}
+	return r, err
+}
+
+func (b *Backend) send(ctx context.Context, t txn) (_ result, err error) {
 	defer pkg.Recover(&err)
 	b.mu.Lock()
 	sent, before := time.Now(), b.revision
@@ -94,6 +104,7 @@ func (b *Backend) commit(ctx context.Context, t txn) (_ result, err error) {
 	if err != nil {
 		return result{}, err
 	}
+	b.failover.term.Store(resp.Header.RaftTerm)
 	b.observeRevision(sent, before, resp.Header.Revision)
 	return t.result((*pb.TxnResponse)(resp), resp.Header.Revision)
 }
