@@ -35,7 +35,8 @@ type acquisition struct {
 	kind  tickets.Kind
 	start time.Time
 
-	created bool // this call created a node
+	created bool   // this call created a node
+	endTurn func() // set once a request without Enqueue has its turn
 }
 
 // Acquire implements [driver.Backend].
@@ -62,6 +63,11 @@ func (a *acquisition) outcome(err error) error {
 }
 
 func (a *acquisition) run() (lease driver.Lease, err error) {
+	defer func() {
+		if a.endTurn != nil {
+			a.endTurn()
+		}
+	}()
 	for attempt := range maxAttempts {
 		if err = a.attempt(attempt == 0); err == nil {
 			lease, err = a.grant()
@@ -89,7 +95,7 @@ func (a *acquisition) attempt(first bool) error {
 }
 
 // join adds the owner to the queue. A refusal is always based on a read.
-func (a *acquisition) join(first bool) error {
+func (a *acquisition) join(first bool) (err error) {
 	if q, ok := a.assumedQueue(); first && ok {
 		return a.create(q)
 	}
@@ -98,13 +104,12 @@ func (a *acquisition) join(first bool) error {
 			return err
 		}
 	}
-	if !a.req.Enqueue {
-		// Concurrent conditional creations would make each other fail.
-		leave, err := a.b.createTurns.Take(a.ctx, a.req.Key)
-		if err != nil {
+	if !a.req.Enqueue && a.endTurn == nil {
+		// Concurrent conditional creations would make each other fail. The turn covers
+		// all attempts, or each lost race would mean waiting for every other caller again.
+		if a.endTurn, err = a.b.createTurns.Take(a.ctx, a.req.Key); err != nil {
 			return err
 		}
-		defer leave()
 	}
 	q, err := a.s.queues.Read(a.ctx, a.req.Key)
 	if err := cmp.Or(err, a.checkCompatible(q.nodes)); err != nil {
