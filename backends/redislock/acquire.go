@@ -11,10 +11,11 @@ import (
 	"github.com/go-dlm/dlm/backends/redislock/internal/server"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
+	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
-// rollbackTimeout limits the removal of a grant that must not be returned.
-const rollbackTimeout = time.Second
+// minRollbackTime is how long the removal of a grant may take even if the caller has given up.
+const minRollbackTime = time.Second
 
 // The first field of a refusal; see lua/admission.lua.
 const (
@@ -95,9 +96,23 @@ func readRefusal(req driver.Request, r *server.Reply) (err error) {
 	return cmp.Or(r.Err(), err)
 }
 
+// rollbackContext ends with parent, but not before minRollbackTime.
+func rollbackContext(parent context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(parent))
+	go func() {
+		defer cancel()
+		_ = task.Sleep(ctx, minRollbackTime) // the select sees the end of ctx
+		select {
+		case <-parent.Done():
+		case <-ctx.Done():
+		}
+	}()
+	return ctx, cancel
+}
+
 // rollBack releases leases even if ctx has ended.
 func (b *Backend) rollBack(ctx context.Context, leases ...driver.Lease) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), rollbackTimeout)
+	ctx, cancel := rollbackContext(ctx)
 	defer cancel()
 	errs := make([]error, len(leases))
 	var wg sync.WaitGroup

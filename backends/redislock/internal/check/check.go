@@ -15,8 +15,9 @@ import (
 
 const (
 	commandTimeout = 3 * time.Second
-	// dialTimeout is for extra connections, whose addresses may be unreachable from here.
-	dialTimeout = time.Second
+	// stepTimeout limits a step of several commands: the first contact with a server
+	// including the TLS test, or the check of a replica.
+	stepTimeout = 4 * time.Second
 )
 
 // The values of [driver.Finding.Check].

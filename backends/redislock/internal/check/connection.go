@@ -15,9 +15,11 @@ import (
 
 // connection reads the server's clock and INFO. It returns false if the server is unusable.
 func (c *Checker) connection(ctx context.Context) bool {
+	tlsCtx, cancelTLS := context.WithTimeout(ctx, stepTimeout)
+	defer cancelTLS()
 	clock, clockErr := c.readClock(ctx)
 	if clockErr != nil && server.ProblemOf(server.Classify(clockErr)) != server.ProblemPermission {
-		if !c.detectTLSMismatch(ctx, clockErr) {
+		if !c.detectTLSMismatch(tlsCtx, clockErr) {
 			c.failed(clockErr)
 		}
 		return false
@@ -100,8 +102,6 @@ func (c *Checker) detectTLSMismatch(ctx context.Context, err error) bool {
 	if _, refused := server.ErrorText(err); refused || c.conn.Addr() == "" || server.NotConnected(err) && !server.IsTimeout(err) {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-	defer cancel()
 	o := c.options
 	conn, err := new(net.Dialer).DialContext(ctx, o.Network, o.Addr)
 	if err != nil {

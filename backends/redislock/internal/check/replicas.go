@@ -103,7 +103,7 @@ func (c *Checker) replicas(ctx context.Context) {
 }
 
 func (c *Checker) runOnReplica(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	r, err := c.readClock(ctx)
 	if err != nil {
@@ -131,7 +131,7 @@ func (c *Checker) replicaClient(addr string) *redis.Client {
 	}
 	o.Addr, o.NodeAddress = addr, ""
 	o.PoolSize, o.MinIdleConns, o.MaxIdleConns, o.MaxActiveConns, o.MaxConcurrentDials = 2, 0, 0, 0, 0
-	o.DialTimeout, o.ReadTimeout, o.WriteTimeout, o.DialerRetries = dialTimeout, dialTimeout, dialTimeout, 1
+	o.DialTimeout, o.ReadTimeout, o.WriteTimeout, o.DialerRetries = commandTimeout, commandTimeout, commandTimeout, 1
 	o.Limiter, o.PushNotificationProcessor = nil, nil
 	o.MaintNotificationsConfig = &maintnotifications.Config{Mode: maintnotifications.ModeDisabled}
 	return redis.NewClient(&o)
