@@ -43,9 +43,12 @@ func (p pair) promote(t *testing.T) {
 	}
 }
 
-// ackTimeout is no longer than it must be, as it is waited for, and is enough for
-// a replica on a busy machine.
-const ackTimeout = time.Second
+const (
+	// ackTimeout is for acknowledgements that must arrive. The client's read timeout is 5s.
+	ackTimeout = 4 * time.Second
+	// missingAckTimeout is for those that cannot arrive.
+	missingAckTimeout = 50 * time.Millisecond
+)
 
 // A grant that had not reached the replica is lost with the primary, unless an
 // acknowledgement was asked for: then it is not given.
@@ -56,14 +59,15 @@ func TestLostGrants(t *testing.T) {
 		t.Run(fmt.Sprintf("%d replicas", replicas), func(t *testing.T) {
 			t.Parallel()
 			p := startPair(t)
-			opts := redislock.Options{Replicas: replicas, ReplicaTimeout: ackTimeout}
+			opts := redislock.Options{Replicas: replicas, ReplicaTimeout: missingAckTimeout}
 			before, err := redislock.NewLockManager(client(t, p.primary), &dlm.LockConfig{MaxRetries: 1, RetryInterval: time.Millisecond}, &opts)
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer before.Close(context.Background())
 			inStep(t, p.primary, 1)
-			kept := take(t, before, "kept")
+			opts.ReplicaTimeout = ackTimeout
+			kept := mustAcquire(t, backend(t, client(t, p.primary), opts), request("kept", "a", time.Minute))
 			inStep(t, p.primary, 1)
 			p.part()
 			var held []*dlm.Lock
@@ -164,13 +168,15 @@ func grant(t *testing.T, b *redislock.Backend, key string) driver.Lease {
 func TestAcknowledgement(t *testing.T) {
 	t.Parallel()
 	primary := servers.StartRedis(t, nil)
-	with := backend(t, client(t, primary), redislock.Options{Replicas: 1, ReplicaTimeout: ackTimeout})
-	without := backend(t, client(t, primary), redislock.Options{})
+	needing := func(replicas int, timeout time.Duration) *redislock.Backend {
+		return backend(t, client(t, primary), redislock.Options{Replicas: replicas, ReplicaTimeout: timeout})
+	}
+	with, failing, without := needing(1, ackTimeout), needing(1, missingAckTimeout), needing(0, 0)
 
 	// refused checks that there is no lock, and that nothing is left of it.
 	refused := func(when string) {
 		t.Helper()
-		_, err := try(t, with, "k", "a")
+		_, err := try(t, failing, "k", "a")
 		wantProblem(t, err, redislock.ProblemAcknowledgement)
 		if !errors.Is(err, driver.ErrNotApplied) {
 			t.Errorf("%s: the error does not match ErrNotApplied: %v", when, err)
@@ -195,7 +201,7 @@ func TestAcknowledgement(t *testing.T) {
 	// it did.
 	a.Pause()
 	batch := []driver.Renewal{{Lease: lease}}
-	with.Extend(t.Context(), batch)
+	failing.Extend(t.Context(), batch)
 	wantProblem(t, batch[0].Err, redislock.ProblemAcknowledgement)
 	a.Resume()
 	inStep(t, primary, 1)
@@ -213,11 +219,10 @@ func TestAcknowledgement(t *testing.T) {
 	b := servers.StartMasters(t, 2, &servers.RedisConfig{ReplicaOf: primary})
 	inStep(t, primary, 2)
 	grant(t, with, "k")
-	both := backend(t, client(t, primary), redislock.Options{Replicas: 2, ReplicaTimeout: ackTimeout})
-	grant(t, both, "k")
+	grant(t, needing(2, ackTimeout), "k")
 	b[0].Kill()
 	grant(t, with, "k")
-	_, err = try(t, both, "k", "a")
+	_, err = try(t, needing(2, missingAckTimeout), "k", "a")
 	wantProblem(t, err, redislock.ProblemAcknowledgement)
 	b[1].Kill()
 	refused("after all replicas have died")
@@ -330,5 +335,21 @@ func TestUnacknowledgedGrantIsLeft(t *testing.T) {
 	}
 	if err := b.Release(t.Context(), driver.Lease{Key: "k", Owner: "b"}); err != nil {
 		t.Error(err)
+	}
+}
+
+// A slow rollback is awaited while the caller's context lasts.
+func TestSlowRollback(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	grant(t, r.backend(redislock.Options{}), "k") // loads the scripts
+	proxy := servers.StartProxy(t, r.s.Addr())
+	c := r.client(redis.Options{Addr: proxy.Addr(), ReadTimeout: patience})
+	b := backend(t, c, redislock.Options{Replicas: 1, ReplicaTimeout: missingAckTimeout})
+	_, err := b.Inspect(t.Context(), "k") // connects
+	must(t, err)
+	proxy.Delay(servers.Down, 1100*time.Millisecond)
+	if _, err := try(t, b, "k", "a"); !problem(err, redislock.ProblemAcknowledgement, driver.ErrNotApplied) {
+		t.Errorf("got %v, want a grant that was rolled back", err)
 	}
 }

@@ -25,10 +25,28 @@ type stallingNetwork struct {
 	proxies []*servers.Proxy
 	clients []redis.UniversalClient
 	stalled atomic.Bool
+	// untilSent expires when a request is stalled on its way to every server.
+	untilSent *manualDeadline
+	sent      atomic.Int64
+}
+
+// observedConn counts the requests that are sent during a stall.
+type observedConn struct {
+	net.Conn
+	network *stallingNetwork
+}
+
+func (c observedConn) Write(p []byte) (int, error) {
+	stalled := c.network.stalled.Load()
+	written, err := c.Conn.Write(p)
+	if n := c.network; stalled && n.sent.Add(1) == int64(len(n.servers)) {
+		n.untilSent.expire()
+	}
+	return written, err
 }
 
 func newStallingNetwork(t *testing.T, nodes int, readTimeout time.Duration) *stallingNetwork {
-	n := &stallingNetwork{t: t, servers: servers.StartMasters(t, nodes, nil)}
+	n := &stallingNetwork{t: t, servers: servers.StartMasters(t, nodes, nil), untilSent: newManualDeadline(t)}
 	for _, s := range n.servers {
 		proxy := servers.StartProxy(t, s.Addr())
 		c := redis.NewClient(&redis.Options{
@@ -37,7 +55,11 @@ func newStallingNetwork(t *testing.T, nodes int, readTimeout time.Duration) *sta
 				if !n.stalled.Load() {
 					addr = proxy.Addr()
 				}
-				return new(net.Dialer).DialContext(ctx, network, addr)
+				conn, err := new(net.Dialer).DialContext(ctx, network, addr)
+				if err != nil {
+					return nil, err
+				}
+				return observedConn{conn, n}, nil
 			},
 		})
 		t.Cleanup(func() { c.Close() })
@@ -82,11 +104,10 @@ func TestLateRequestIsRefused(t *testing.T) {
 		name        string
 		nodes       int
 		readTimeout time.Duration
-		callTimeout time.Duration
 	}{
-		{"context timeout", 1, patience, time.Second},
-		{"read timeout", 1, time.Second, patience},
-		{"quorum", 3, patience, time.Second},
+		{"context timeout", 1, patience},
+		{"read timeout", 1, shortTimeout},
+		{"quorum", 3, patience},
 	} {
 		for _, ending := range []string{"withdrawal", "release", "release by another process"} {
 			t.Run(tc.name+"/"+ending, func(t *testing.T) {
@@ -94,14 +115,16 @@ func TestLateRequestIsRefused(t *testing.T) {
 				n := newStallingNetwork(t, tc.nodes, tc.readTimeout)
 				other := openBackend(t, clientsOf(t, n.servers, redis.Options{}))
 				warmUp(t, other)
-				b := openBackend(t, n.clients)
+				b := openWithNodeTimeout(t, n.clients, shortTimeout)
 				eventually(t, "all nodes are connected", func() bool {
 					_, err := b.Inspect(t.Context(), "k")
 					return err == nil
 				})
 				n.stall()
-				ctx, cancel := context.WithTimeout(t.Context(), tc.callTimeout)
-				defer cancel()
+				ctx := t.Context()
+				if tc.readTimeout == patience {
+					ctx = n.untilSent
+				}
 				req := request("k", "a", time.Minute)
 				if _, err := b.Acquire(ctx, req); err == nil || errors.Is(err, driver.ErrNotApplied) {
 					t.Fatalf("got %v, want an unknown outcome", err)
@@ -155,9 +178,7 @@ func TestLateRequestKinds(t *testing.T) {
 			s, b := n.servers[0], backend(t, n.clients[0], redislock.Options{})
 			must(t, send(t.Context(), b, request("k", "holder", time.Minute)))
 			n.stall()
-			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			defer cancel()
-			if err := send(ctx, b, request("k", "late", time.Minute)); !errors.Is(err, context.DeadlineExceeded) {
+			if err := send(n.untilSent, b, request("k", "late", time.Minute)); !errors.Is(err, context.DeadlineExceeded) {
 				t.Fatal(err)
 			}
 			s.MustDo("CONFIG", "SET", "maxmemory", "1")

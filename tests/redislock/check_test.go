@@ -217,7 +217,7 @@ func TestCheckReplicas(t *testing.T) {
 	replica.Pause()
 	began := time.Now()
 	expectFinding(t, checked(t, open(), nil), "replicas", driver.SeverityUnknown, "cannot be checked")
-	if took := time.Since(began); took > 10*time.Second {
+	if took := time.Since(began); took > patience {
 		t.Errorf("took %v", took)
 	}
 	replica.Resume()
@@ -441,7 +441,7 @@ func TestCheckLineSuffices(t *testing.T) {
 // quorumCalls holds a key, has two wait for it, and serves them.
 func quorumCalls(t *testing.T, clients []redis.UniversalClient) {
 	t.Helper()
-	m, err := redislock.NewQuorumLockManager(clients, nil, nil)
+	m, err := redislock.NewQuorumLockManager(clients, nil, &redislock.QuorumOptions{NodeTimeout: nodeTimeout})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -525,7 +525,11 @@ func TestCheckTLS(t *testing.T) {
 	secure := servers.StartRedis(t, &servers.RedisConfig{TLS: true, Persist: true})
 	plain := servers.StartRedis(t, nil)
 	client := func(addr string, config *tls.Config) *redis.Client {
-		return redis.NewClient(&redis.Options{Addr: addr, TLSConfig: config, DialTimeout: patience, DialerRetries: 1})
+		timeout := patience
+		if addr == plain.Addr() {
+			timeout = 500 * time.Millisecond // the handshake cannot succeed
+		}
+		return redis.NewClient(&redis.Options{Addr: addr, TLSConfig: config, DialTimeout: timeout, DialerRetries: 1})
 	}
 	findings := checked(t, client(secure.Addr(), secure.TLSConfig()), nil)
 	expectWorst(t, findings, driver.SeverityOK)
@@ -553,26 +557,35 @@ func TestCheckUnreachable(t *testing.T) {
 	s.Pause()
 	expectFinding(t, checkedAt(t, s.Addr()), "connection", driver.SeverityCritical, "timed out")
 	// Contexts end it, whatever the client does with them.
-	client := redis.NewClient(&redis.Options{Addr: s.Addr(), ReadTimeout: time.Minute, DialTimeout: time.Minute})
-	b, err := redislock.New(client, nil)
-	if err != nil {
-		t.Fatal(err)
+	deadline := newManualDeadline(t)
+	client := redis.NewClient(&redis.Options{
+		Addr: s.Addr(), ReadTimeout: time.Minute, DialTimeout: time.Minute,
+		Dialer: func(ctx context.Context, network, addr string) (net.Conn, error) {
+			defer deadline.expire()
+			return new(net.Dialer).DialContext(ctx, network, addr)
+		},
+	})
+	b := backend(t, client, redislock.Options{})
+	check := func(ctx context.Context) (findings []driver.Finding, err error) {
+		done := make(chan struct{})
+		go func() {
+			defer close(done)
+			findings, err = b.Check(ctx)
+		}()
+		if !closesWithin(done, 2500*time.Millisecond) {
+			t.Fatal("Check outlasts its context")
+		}
+		return findings, err
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	began := time.Now()
-	findings, err := b.Check(ctx)
+	findings, err := check(deadline)
 	if err != nil {
 		t.Error(err)
 	}
 	expectFinding(t, findings, "connection", driver.SeverityCritical, "timed out")
 	ctx, stop := context.WithCancel(t.Context())
 	time.AfterFunc(50*time.Millisecond, stop)
-	if findings, err := b.Check(ctx); !errors.Is(err, context.Canceled) || findings != nil {
+	if findings, err := check(ctx); !errors.Is(err, context.Canceled) || findings != nil {
 		t.Errorf("got %v, %v", findings, err)
-	}
-	if took := time.Since(began); took > 5*time.Second {
-		t.Errorf("took %v", took)
 	}
 	if _, err := b.Check(ctx); !errors.Is(err, context.Canceled) {
 		t.Error(err)
@@ -675,6 +688,26 @@ func TestCheckClocks(t *testing.T) {
 	}
 }
 
+// A distant replica needs more than a second for all its round trips.
+func TestCheckSlowReplica(t *testing.T) {
+	t.Parallel()
+	serve := func(info string, delay time.Duration) string {
+		return fakeServer(t, func(words []string) string {
+			switch words[0] {
+			case "time":
+				time.Sleep(delay)
+				return "*2\r\n" + bulk("1790000000") + bulk("7")
+			case "info":
+				return bulk(info)
+			}
+			return ""
+		})
+	}
+	_, port, _ := strings.Cut(serve("maxmemory_policy:allkeys-lru", 350*time.Millisecond), ":")
+	primary := serve("slave0:ip=127.0.0.1,state=online,port="+port, 0)
+	expectFinding(t, checkedAt(t, primary), "eviction", driver.SeverityWarning, "after a failover")
+}
+
 func readCommand(r *bufio.Reader) ([]string, error) {
 	var n int
 	if _, err := fmt.Fscanf(r, "*%d\r\n", &n); err != nil {
@@ -721,7 +754,7 @@ func TestCheckQuestionsForbidden(t *testing.T) {
 
 func TestCheckSentinel(t *testing.T) {
 	t.Parallel()
-	s := servers.StartSentinel(t, nil)
+	s := startStableSentinel(t)
 	findings := checked(t, failover(s)(nil), nil)
 	expectWorst(t, findings, driver.SeverityWarning)
 	if f := expectFinding(t, findings, "role", driver.SeverityOK); f.Server != s.Primary().Addr() {

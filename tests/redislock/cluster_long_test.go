@@ -335,7 +335,7 @@ func TestCheckCluster(t *testing.T) {
 
 func TestCheckClusterWithHoles(t *testing.T) {
 	t.Parallel()
-	c := servers.StartCluster(t, 3, 0)
+	c := servers.StartCluster(t, 3, 0, "--cluster-node-timeout", "1000")
 	client := cluster(c)(nil)
 	if err := client.Ping(t.Context()).Err(); err != nil {
 		t.Fatal(err)

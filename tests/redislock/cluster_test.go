@@ -28,9 +28,6 @@ func TestClusterWithoutFailover(t *testing.T) {
 	t.Parallel()
 	c := &clusterTest{Cluster: servers.StartCluster(t, 3, 0), prefix: newPrefix()}
 	c.opts.Prefix = c.prefix
-	for _, s := range c.Nodes {
-		s.MustDo("CONFIG", "SET", "cluster-node-timeout", "15000") // the default
-	}
 	t.Run("several slots", func(t *testing.T) { testSeveralSlots(t, c.Cluster) })
 	t.Run("keys", func(t *testing.T) { testKeys(t, c) })
 	t.Run("wrapped client", func(t *testing.T) { testWrappedCluster(t, c.Cluster) })

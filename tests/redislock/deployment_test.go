@@ -54,7 +54,7 @@ func wantText(t *testing.T, err error, text string) {
 func clientsOf(t *testing.T, nodes []*servers.Redis, opts redis.Options) (clients []redis.UniversalClient) {
 	for _, s := range nodes {
 		opts.Addr = s.Addr()
-		c := redis.NewClient(&opts)
+		c := newClient(opts)
 		t.Cleanup(func() { c.Close() })
 		clients = append(clients, c)
 	}
@@ -65,10 +65,15 @@ func clientsOf(t *testing.T, nodes []*servers.Redis, opts redis.Options) (client
 // use the prefix "dlm:".
 func openBackend(t *testing.T, clients []redis.UniversalClient) inspectable {
 	t.Helper()
+	return openWithNodeTimeout(t, clients, nodeTimeout)
+}
+
+func openWithNodeTimeout(t *testing.T, clients []redis.UniversalClient, timeout time.Duration) inspectable {
+	t.Helper()
 	if len(clients) == 1 {
 		return backend(t, clients[0], redislock.Options{})
 	}
-	q, err := redislock.NewQuorum(clients, &redislock.QuorumOptions{Prefix: "dlm:", NodeTimeout: 2 * time.Second})
+	q, err := redislock.NewQuorum(clients, &redislock.QuorumOptions{Prefix: "dlm:", NodeTimeout: timeout})
 	must(t, err)
 	t.Cleanup(func() { q.Close() })
 	return q
@@ -147,7 +152,7 @@ func TestRenewalWithoutPipelinePool(t *testing.T) {
 	b := backend(t, c, redislock.Options{})
 	lease := mustAcquire(t, b, request("k", "a", time.Minute))
 	blockPool(t, c, r.s, "list")
-	ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+	ctx, cancel := context.WithTimeout(t.Context(), shortTimeout)
 	defer cancel()
 	wantText(t, renew(ctx, b, lease), "PipelinePoolSize")
 }
@@ -201,7 +206,7 @@ func TestNewerFormatBlocks(t *testing.T) {
 func TestHungServerIsUnreachable(t *testing.T) {
 	t.Parallel()
 	onBothBackends(t, nil, func(t *testing.T, nodes []*servers.Redis) {
-		clients := clientsOf(t, nodes, redis.Options{})
+		clients := clientsOf(t, nodes, redis.Options{ReadTimeout: patience})
 		used, fresh := openBackend(t, clients), openBackend(t, clients)
 		lease := mustAcquire(t, used, request("k", "a", time.Minute))
 		for _, s := range nodes {
@@ -218,7 +223,7 @@ func TestHungServerIsUnreachable(t *testing.T) {
 				"List":    func(ctx context.Context) error { _, err := b.List(ctx, "", "", 0); return err },
 			} {
 				wg.Go(func() {
-					ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+					ctx, cancel := context.WithTimeout(t.Context(), shortTimeout)
 					defer cancel()
 					if err := call(ctx); !errors.As(err, new(*driver.UnreachableError)) || !errors.Is(err, context.DeadlineExceeded) {
 						t.Errorf("%s: %v", name, err)

@@ -77,8 +77,10 @@ end
 return 1`
 	onBothBackends(t, nil, func(t *testing.T, nodes []*servers.Redis) {
 		clients, req := clientsOf(t, nodes, redis.Options{}), request("k", "", time.Minute)
-		dead, live := openBackend(t, clients), openBackend(t, clients)
-		join(t, dead, req, 0, waiters)
+		holder, dead, live := openBackend(t, clients), openBackend(t, clients), openBackend(t, clients)
+		join(t, holder, req, 0, 1)
+		holder.Close() // waits until all nodes have the grant
+		join(t, dead, req, 1, waiters)
 		dead.Close()
 		warmUp(t, live)
 		nodes[0].MustDo("EVAL", expire, "2", "dlm:{k}", "dlm:{k}:q")

@@ -28,7 +28,7 @@ func eventually(t testing.TB, what string, cond func() bool) {
 func manage(t testing.TB, client redis.UniversalClient, opts redislock.Options) *dlm.Manager {
 	t.Helper()
 	m, err := redislock.NewLockManager(client, &dlm.LockConfig{
-		RenewInterval: 300 * time.Millisecond, MaxRetries: -1, CallTimeout: 2 * time.Second,
+		RenewInterval: 300 * time.Millisecond, MaxRetries: -1, CallTimeout: shortTimeout,
 	}, &opts)
 	if err != nil {
 		t.Fatal(err)

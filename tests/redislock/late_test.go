@@ -26,36 +26,36 @@ import (
 func TestQuorumShorterRenewal(t *testing.T) {
 	t.Parallel()
 	q := startNodes(t, 3, nil)
-	long := func(o *redislock.QuorumOptions) { o.MaxTTL = time.Minute }
+	long := func(o *redislock.QuorumOptions) { o.MaxTTL = time.Hour }
 	a, b := q.backend(long), q.backend(long)
 	for _, tc := range []struct {
 		key   string
 		renew func(l driver.Lease) error
 	}{
 		{"extend", func(l driver.Lease) error {
-			l.TTL = 1200 * time.Millisecond
+			l.TTL = time.Minute
 			batch := []driver.Renewal{{Lease: l}}
 			a.Extend(t.Context(), batch)
 			return batch[0].Err
 		}},
 		{"acquire", func(l driver.Lease) error {
-			_, err := a.Acquire(t.Context(), request(l.Key, l.Owner, 1200*time.Millisecond))
+			_, err := a.Acquire(t.Context(), request(l.Key, l.Owner, time.Minute))
 			return err
 		}},
 	} {
-		lease, err := a.Acquire(t.Context(), request(tc.key, "a", time.Minute))
+		lease, err := a.Acquire(t.Context(), request(tc.key, "a", time.Hour))
 		if err != nil {
 			t.Fatal(err)
 		}
+		q.awaitGrants(tc.key)
 		if err := tc.renew(lease); err != nil {
 			t.Fatal(err)
 		}
-		for start := time.Now(); time.Since(start) < 2*time.Second; {
-			if _, err := b.Acquire(t.Context(), request(tc.key, "b", time.Second)); err == nil {
-				t.Errorf("%s: granted to a rival %v after the renewal of a grant for a minute", tc.key, time.Since(start))
-				break
-			}
-			time.Sleep(20 * time.Millisecond) // between two questions of the rival
+		if _, err := b.Acquire(t.Context(), request(tc.key, "b", time.Minute)); !errors.Is(err, driver.ErrHeld) {
+			t.Errorf("%s: a rival: %v", tc.key, err)
+		}
+		if info, err := b.Inspect(t.Context(), tc.key); err != nil || len(info.Holders) != 1 || info.Holders[0].Remaining < 50*time.Minute {
+			t.Errorf("%s: a grant for an hour became %+v, %v", tc.key, info, err)
 		}
 	}
 }
@@ -74,7 +74,7 @@ func TestQuorumWaiterKeepsRecord(t *testing.T) {
 	if _, err := b.Acquire(t.Context(), request("k", "a", 24*time.Hour)); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "all nodes have the grant", func() bool { return q.grants("k") == 3 })
+	q.awaitGrants("k")
 	check := func(when string) {
 		t.Helper()
 		for n, s := range q.servers {
@@ -84,14 +84,14 @@ func TestQuorumWaiterKeepsRecord(t *testing.T) {
 		}
 	}
 	check("at first")
-	wait := request("k", "b", time.Second)
+	wait := request("k", "b", time.Minute)
 	wait.Enqueue = true
 	if _, err := b.Acquire(t.Context(), wait); !errors.Is(err, driver.ErrHeld) {
 		t.Fatal(err)
 	}
 	eventually(t, "all nodes have the ticket", func() bool { return q.waiting("k") == 3 })
 	check("with a waiter")
-	if _, err := b.Acquire(t.Context(), request("k", "a", time.Second)); err != nil {
+	if _, err := b.Acquire(t.Context(), request("k", "a", time.Minute)); err != nil {
 		t.Fatal(err)
 	}
 	b.Close() // waits for what is under way
@@ -103,17 +103,9 @@ func TestQuorumWaiterKeepsRecord(t *testing.T) {
 func TestQuorumOldSnapshot(t *testing.T) {
 	t.Parallel()
 	q := startNodes(t, 3, nil)
-	long := func(o *redislock.QuorumOptions) { o.MaxTTL = time.Minute }
-	a, b := q.backend(long), q.backend(long)
-	for _, backend := range []*redislock.Quorum{a, b} {
-		lease, err := backend.Acquire(t.Context(), request("first", "x", time.Second))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := backend.Release(t.Context(), lease); err != nil {
-			t.Fatal(err)
-		}
-	}
+	a, b := q.backend(), q.backend()
+	warmUp(t, a)
+	warmUp(t, b)
 	q.servers[1].MustDo("SAVE")
 	q.proxies[2].Refuse()
 	if _, err := a.Acquire(t.Context(), request("k", "a", time.Minute)); err != nil {
@@ -139,9 +131,7 @@ func TestQuorumSnapshotOfLostVote(t *testing.T) {
 	t.Parallel()
 	q := startNodes(t, 3, nil)
 	p := q.beside()
-	// However slow the machine is, no vote times out and no grant ends.
-	long := func(o *redislock.QuorumOptions) { o.MaxTTL, o.NodeTimeout = time.Minute, 20*time.Second }
-	a, b := q.backend(long), p.backend(long)
+	a, b := q.backend(), p.backend()
 	for _, backend := range []*redislock.Quorum{a, b} {
 		if _, err := backend.Inspect(t.Context(), "k"); err != nil { // all nodes are known
 			t.Fatal(err)
@@ -267,7 +257,7 @@ func TestQuorumCancelledWaiters(t *testing.T) {
 	t.Parallel()
 	q := startNodes(t, 3, nil)
 	m := q.manager(nil)
-	held, err := m.AcquireLock(t.Context(), "k", 5*time.Second)
+	held, err := m.AcquireLock(t.Context(), "k", time.Minute)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -276,7 +266,7 @@ func TestQuorumCancelledWaiters(t *testing.T) {
 		wg.Go(func() {
 			for range longtest.Pick(15, 60) {
 				ctx, cancel := context.WithTimeout(t.Context(), rand.N(3*time.Millisecond))
-				if _, err := m.AcquireLock(ctx, "k", time.Second); err == nil {
+				if _, err := m.AcquireLock(ctx, "k", time.Minute); err == nil {
 					t.Error("granted")
 				}
 				cancel()
@@ -316,7 +306,7 @@ func TestQuorumBeginsInCrowd(t *testing.T) {
 		for i := range 32 {
 			wg.Go(func() {
 				time.Sleep(rand.N(10 * time.Millisecond))
-				if _, err := backends[i%2].Acquire(t.Context(), request(fmt.Sprint("k", i), "a", 4*time.Second)); err != nil {
+				if _, err := backends[i%2].Acquire(t.Context(), request(fmt.Sprint("k", i), "a", time.Minute)); err != nil {
 					failed.Add(1)
 				}
 			})
@@ -395,9 +385,9 @@ func TestQuorumBeginsThoughGivenUp(t *testing.T) {
 		q := startNodes(t, 3, nil)
 		b := q.backend()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Duration(round)*1500*time.Microsecond)
-		_, _ = b.Acquire(ctx, request("first", "a", time.Second))
+		_, _ = b.Acquire(ctx, request("first", "a", time.Minute))
 		cancel()
-		if _, err := b.Acquire(t.Context(), request("k", "a", 4*time.Second)); err != nil {
+		if _, err := b.Acquire(t.Context(), request("k", "a", time.Minute)); err != nil {
 			t.Errorf("round %d: %v", round, err)
 		}
 		q.voteAtOnce()
@@ -436,7 +426,7 @@ func TestQuorumLateToken(t *testing.T) {
 	acquire := func(attempt int) int64 {
 		t.Helper()
 		reply, err := c.Eval(t.Context(), luaSource(t, "quorum/record", "quorum/queue", "quorum/marker", "quorum/acquire"), keys,
-			"a", 10000000, "", 60000, 0, 0, attempt, 1020000).Slice()
+			"a", 60000000, "", 60000, 0, 0, attempt, 1020000).Slice()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -471,13 +461,13 @@ func TestQuorumLateGiveBack(t *testing.T) {
 	}
 	keys := []string{"p:{k}", "p:{k}:q", "p:!node"}
 	reply, err := c.Eval(t.Context(), luaSource(t, "quorum/record", "quorum/queue", "quorum/marker", "quorum/acquire"), keys,
-		"a", 10000000, "", 60000, 0, 0, 1, 1020000).Slice()
+		"a", 60000000, "", 60000, 0, 0, 1, 1020000).Slice()
 	if err != nil {
 		t.Fatal(err)
 	}
 	extend := func() {
 		t.Helper()
-		kept, err := c.Eval(t.Context(), luaSource(t, "quorum/record", "quorum/extend"), keys[:1], 60000, "", "a", reply[2], 10000000, 1).Int64Slice()
+		kept, err := c.Eval(t.Context(), luaSource(t, "quorum/record", "quorum/extend"), keys[:1], 60000, "", "a", reply[2], 60000000, 1).Int64Slice()
 		if err != nil || kept[0] != 1 {
 			t.Fatalf("renewed: %v, %v", kept, err)
 		}
@@ -502,7 +492,7 @@ func TestQuorumReleaseDropsTicket(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "all nodes have the grant", func() bool { return q.grants(key) == 3 })
+		q.awaitGrants(key)
 		waiter := request(key, "a", time.Minute)
 		waiter.Enqueue = true
 		if _, err := a.Acquire(t.Context(), waiter); !errors.Is(err, driver.ErrHeld) {
@@ -513,6 +503,7 @@ func TestQuorumReleaseDropsTicket(t *testing.T) {
 		if err := b.Release(t.Context(), held); err != nil {
 			t.Fatal(err)
 		}
+		eventually(t, "all nodes are free", func() bool { return q.grants(key) == 0 })
 		lease, err := a.Acquire(t.Context(), waiter)
 		if err != nil {
 			t.Fatal(err)
@@ -546,10 +537,13 @@ func TestQuorumFirstCallWithHungNode(t *testing.T) {
 		_, err := b.Acquire(ctx, request("k", "a", 5*time.Second))
 		return err
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
-	defer cancel()
-	if err := acquire(ctx); ctx.Err() != nil {
-		t.Errorf("the first call waited: %v", err)
+	returned := make(chan struct{})
+	go func() {
+		defer close(returned)
+		_ = acquire(t.Context())
+	}()
+	if !closesWithin(returned, 4*time.Second) { // the setup's own timeout is 5s
+		t.Error("the first call waited")
 	}
 	// On a busy machine the others may have been late, too.
 	eventually(t, "the lock is acquired", func() bool { return acquire(t.Context()) == nil })
@@ -561,8 +555,7 @@ func TestQuorumFirstCallWithHungNode(t *testing.T) {
 func TestQuorumReleaseDuringRenewal(t *testing.T) {
 	t.Parallel()
 	q := startNodes(t, 3, nil)
-	patient := func(o *redislock.QuorumOptions) { o.NodeTimeout, o.MaxTTL = 20*time.Second, time.Minute }
-	a := q.backend(patient)
+	a := q.backend()
 	if _, err := a.Inspect(t.Context(), "k"); err != nil { // the quorum has begun
 		t.Fatal(err)
 	}

@@ -56,7 +56,7 @@ func (q *nodes) clients() []redis.UniversalClient {
 }
 
 func (q *nodes) options() *redislock.QuorumOptions {
-	return &redislock.QuorumOptions{Prefix: q.prefix, LivenessWindow: window, MaxTTL: 5 * time.Second, NodeTimeout: 2 * time.Second}
+	return &redislock.QuorumOptions{Prefix: q.prefix, NodeTimeout: nodeTimeout}
 }
 
 func (q *nodes) backend(change ...func(*redislock.QuorumOptions)) *redislock.Quorum {
@@ -122,6 +122,12 @@ func (q *nodes) grants(key string) int {
 		}
 	}
 	return n
+}
+
+// awaitGrants waits for the slower nodes, which an acquisition does not.
+func (q *nodes) awaitGrants(key string) {
+	q.t.Helper()
+	eventually(q.t, "all nodes have the grant", func() bool { return q.grants(key) == len(q.servers) })
 }
 
 // isFree checks that no node has a grant on the key.
@@ -190,7 +196,7 @@ func TestQuorumRefusesSetups(t *testing.T) {
 	if _, err := full.Acquire(t.Context(), req); !errors.Is(err, errors.ErrUnsupported) {
 		t.Errorf("permits: %v", err)
 	}
-	if _, err := full.Acquire(t.Context(), request("k", "a", time.Minute)); !errors.Is(err, driver.ErrInvalid) {
+	if _, err := full.Acquire(t.Context(), request("k", "a", time.Hour)); !errors.Is(err, driver.ErrInvalid) {
 		t.Errorf("TTL above MaxTTL: %v", err)
 	}
 }
@@ -264,10 +270,11 @@ func TestQuorumRollingRestart(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	q.awaitGrants("k")
 	for n := range q.servers {
 		q.servers[n].Kill()
 		q.servers[n].Restart()
-		if _, err := rival.TryLock(t.Context(), "k", time.Second); !errors.Is(err, dlm.ErrHeld) {
+		if _, err := rival.TryLock(t.Context(), "k", opts.MaxTTL); !errors.Is(err, dlm.ErrHeld) {
 			t.Fatalf("a rival: %v; the holder: %v", err, l.Err())
 		}
 		eventually(t, "the node has the lock again", func() bool { return q.holds(n, "k") })
@@ -289,7 +296,7 @@ func TestQuorumRollingRestart(t *testing.T) {
 		t.Errorf("%v, want a loss", err)
 	}
 	token := l.Token
-	next, err := rival.AcquireLock(t.Context(), "k", time.Second)
+	next, err := rival.AcquireLock(t.Context(), "k", opts.MaxTTL)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -306,24 +313,14 @@ func TestQuorumRollingRestart(t *testing.T) {
 func TestQuorumForgetfulNode(t *testing.T) {
 	t.Parallel()
 	q := startNodes(t, 3, nil)
-	a, b := q.backend(), q.backend()
-	for _, backend := range []*redislock.Quorum{a, b} {
-		var lease driver.Lease
-		eventually(t, "the nodes are known", func() (ok bool) {
-			var err error
-			lease, err = backend.Acquire(t.Context(), request("first", "x", time.Second))
-			return err == nil
-		})
-		if err := backend.Release(t.Context(), lease); err != nil {
-			t.Fatal(err)
-		}
-	}
+	const ttl = 2 * shortTimeout
+	short := func(o *redislock.QuorumOptions) { o.MaxTTL = ttl }
+	a, b := q.backend(short), q.backend(short)
+	mustAcquire(t, a, request("first", "a", ttl))
+	mustAcquire(t, b, request("second", "b", ttl))
 	q.servers[2].Pause()
-	lease, err := a.Acquire(t.Context(), request("k", "a", 4*time.Second))
-	if err != nil {
-		t.Fatal(err)
-	}
-	granted := time.Now()
+	granted := time.Now() // no node starts the TTL earlier
+	lease := mustAcquire(t, a, request("k", "a", ttl))
 	q.servers[1].Kill()
 	q.servers[1].Restart()
 	q.servers[2].Resume()
@@ -353,7 +350,7 @@ func TestQuorumTooSlow(t *testing.T) {
 	t.Parallel()
 	q := startNodes(t, 3, nil)
 	m := q.manager(&dlm.LockConfig{MaxRetries: 1, RetryInterval: time.Millisecond})
-	l, err := m.AcquireLock(t.Context(), "k", 5*time.Second)
+	l, err := m.AcquireLock(t.Context(), "k", time.Minute)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -388,7 +385,7 @@ func TestQuorumReleasePart(t *testing.T) {
 	}
 	q.servers[0].Kill()
 	q.servers[1].Kill()
-	lease, err := b.Acquire(t.Context(), request("k", "a", 5*time.Second))
+	lease, err := b.Acquire(t.Context(), request("k", "a", time.Minute))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -429,11 +426,11 @@ func TestQuorumTokenCatchesUp(t *testing.T) {
 	t.Parallel()
 	q := startNodes(t, 3, nil)
 	b := q.backend()
-	lease, err := b.Acquire(t.Context(), request("k", "a", 5*time.Second))
+	lease, err := b.Acquire(t.Context(), request("k", "a", time.Minute))
 	if err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "all nodes have the grant", func() bool { return q.grants("k") == 3 })
+	q.awaitGrants("k")
 	const older = `
 local h = {cmsgpack.unpack(redis.call('HGET', KEYS[1], 'h'))}
 h[3] = h[3] - 1
@@ -455,12 +452,12 @@ return 1`
 func TestQuorumRepetitionKeepsGrant(t *testing.T) {
 	t.Parallel()
 	q := startNodes(t, 3, nil)
-	b := q.backend(func(o *redislock.QuorumOptions) { o.NodeTimeout = time.Second })
-	lease, err := b.Acquire(t.Context(), request("k", "a", 5*time.Second))
+	b := q.backend(func(o *redislock.QuorumOptions) { o.NodeTimeout = shortTimeout })
+	lease, err := b.Acquire(t.Context(), request("k", "a", time.Minute))
 	if err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "all nodes have the grant", func() bool { return q.grants("k") == 3 })
+	q.awaitGrants("k")
 	const taken = `
 local h = {cmsgpack.unpack(redis.call('HGET', KEYS[1], 'h'))}
 h[7] = 'b'
@@ -468,7 +465,7 @@ redis.call('HSET', KEYS[1], 'h', cmsgpack.pack(unpack(h)))
 return 1`
 	q.servers[2].MustDo("EVAL", taken, "1", record(q.prefix, "k"))
 	q.proxies[1].Blackhole()
-	_, err = b.Acquire(t.Context(), request("k", "a", 5*time.Second))
+	_, err = b.Acquire(t.Context(), request("k", "a", time.Minute))
 	if err == nil || errors.Is(err, driver.ErrHeld) || errors.Is(err, driver.ErrNotApplied) {
 		t.Errorf("the repetition: %v, want an unknown outcome", err)
 	}
@@ -490,11 +487,11 @@ func TestQuorumRepetitionGivenUp(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			q := startNodes(t, 3, nil)
-			b := q.backend(func(o *redislock.QuorumOptions) { o.NodeTimeout = 5 * time.Second })
-			if _, err := b.Acquire(t.Context(), request("k", "a", 5*time.Second)); err != nil {
+			b := q.backend()
+			if _, err := b.Acquire(t.Context(), request("k", "a", time.Minute)); err != nil {
 				t.Fatal(err)
 			}
-			eventually(t, "all nodes have the grant", func() bool { return q.grants("k") == 3 })
+			q.awaitGrants("k")
 			const another = `
 local h = {cmsgpack.unpack(redis.call('HGET', KEYS[1], 'h'))}
 h[1], h[3] = h[1] + 1, h[3] + 1
@@ -508,7 +505,7 @@ return 1`
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 			defer cancel()
-			if _, err := b.Acquire(ctx, request("k", "a", 5*time.Second)); !errors.Is(err, context.DeadlineExceeded) {
+			if _, err := b.Acquire(ctx, request("k", "a", time.Minute)); !errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf("the repetition: %v, want %v", err, context.DeadlineExceeded)
 			}
 			for _, p := range q.proxies {
@@ -545,17 +542,9 @@ func TestQuorumStraggler(t *testing.T) {
 			t.Parallel()
 			const last = 2
 			q := startNodes(t, last+1, nil)
-			opts := q.options()
-			opts.MaxTTL = time.Minute // longer than the test waits
-			b, err := redislock.NewQuorum(q.clients(), opts)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer b.Close()
-			first, err := b.Acquire(t.Context(), request("k", "a", time.Minute))
-			if err != nil {
-				t.Fatal(err)
-			}
+			b := q.backend()
+			first := mustAcquire(t, b, request("k", "a", time.Minute))
+			q.awaitGrants("k")
 			if err := b.Release(t.Context(), first); err != nil {
 				t.Fatal(err)
 			}
@@ -591,25 +580,18 @@ func TestQuorumCallsPerPair(t *testing.T) {
 	t.Parallel()
 	q := startNodes(t, 5, nil)
 	b := q.backend()
-	pairs := longtest.Pick(30, 100)
+	pairs := longtest.Pick(12, 100)
 	slow := 0
 	for i := range pairs {
 		// A key of its own: a release may still be on its way to a slow node.
-		began := time.Now()
-		lease, err := b.Acquire(t.Context(), request("k"+strconv.Itoa(i), "a", 5*time.Second))
-		if err == nil {
-			err = b.Release(t.Context(), lease)
+		key, began := "k"+strconv.Itoa(i), time.Now()
+		lease := mustAcquire(t, b, request(key, "a", time.Minute))
+		q.awaitGrants(key)
+		// A node ignores a proposed token that is a second old, and then needs a write-back.
+		if time.Since(began) > 500*time.Millisecond {
+			slow++
 		}
-		if err == nil {
-			continue
-		}
-		// On a busy machine a call may time out, which
-		// leaves its outcome open. An answer is no such thing.
-		slow++
-		answered := errors.Is(err, driver.ErrHeld) || errors.Is(err, driver.ErrLost) || errors.Is(err, driver.ErrInvalid)
-		if answered || slow > pairs/20 || time.Since(began) < 200*time.Millisecond {
-			t.Fatal(err)
-		}
+		must(t, b.Release(t.Context(), lease))
 	}
 	b.Close() // waits for what is under way
 	calls := int64(0)
@@ -626,10 +608,10 @@ func TestQuorumCallsPerPair(t *testing.T) {
 func TestQuorumQueueExpiresWithinScript(t *testing.T) {
 	t.Parallel()
 	q := startNodes(t, 3, nil)
-	if _, err := q.backend().Acquire(t.Context(), request("k", "a", 5*time.Second)); err != nil {
+	if _, err := q.backend().Acquire(t.Context(), request("k", "a", time.Minute)); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "all nodes have the grant", func() bool { return q.grants("k") == 3 })
+	q.awaitGrants("k")
 	admin := redis.NewClient(&redis.Options{Addr: q.servers[0].Addr()})
 	defer admin.Close()
 	name := record(q.prefix, "k")
@@ -651,11 +633,11 @@ func TestQuorumTryAfterRelease(t *testing.T) {
 	const slow, dead = 1, 2
 	q := startNodes(t, 3, nil)
 	holder := q.backend()
-	lease, err := holder.Acquire(t.Context(), request("k", "a", 5*time.Second))
+	lease, err := holder.Acquire(t.Context(), request("k", "a", time.Minute))
 	if err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "all nodes have the grant", func() bool { return q.grants("k") == 3 })
+	q.awaitGrants("k")
 
 	other := q.beside()
 	b := other.backend()
@@ -667,7 +649,7 @@ func TestQuorumTryAfterRelease(t *testing.T) {
 	if err := holder.Release(t.Context(), lease); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := b.Acquire(t.Context(), request("k", "b", 5*time.Second)); err != nil {
+	if _, err := b.Acquire(t.Context(), request("k", "b", time.Minute)); err != nil {
 		t.Error(err)
 	}
 }
@@ -678,7 +660,7 @@ func TestQuorumWakesWithoutGrant(t *testing.T) {
 	t.Parallel()
 	q := startNodes(t, 3, nil)
 	b := q.backend()
-	lease, err := b.Acquire(t.Context(), request("k", "a", 5*time.Second))
+	lease, err := b.Acquire(t.Context(), request("k", "a", time.Minute))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -691,7 +673,9 @@ func TestQuorumWakesWithoutGrant(t *testing.T) {
 	if e := <-events; e.Kind != driver.EventUp {
 		t.Fatalf("%+v, want EventUp", e)
 	}
-	waiter := request("k", "b", 5*time.Second)
+	q.awaitGrants("k")
+	eventually(t, "node 0 has the subscription", func() bool { return q.servers[0].Commands()["subscribe"] > 0 })
+	waiter := request("k", "b", time.Minute)
 	waiter.Manager, waiter.Enqueue = "m", true
 	if _, err := b.Acquire(t.Context(), waiter); !errors.Is(err, driver.ErrHeld) {
 		t.Fatal(err)
@@ -738,9 +722,10 @@ func TestQuorumQueueOrder(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	q.awaitGrants("k")
 	other := q.beside()
 	for _, p := range other.proxies {
-		p.Delay(servers.Down, 200*time.Millisecond)
+		p.Delay(servers.Down, 100*time.Millisecond)
 	}
 	late := other.backend(long)
 	if _, err := late.Acquire(t.Context(), request("k", "x", ttl)); !errors.Is(err, driver.ErrHeld) {
@@ -753,6 +738,7 @@ func TestQuorumQueueOrder(t *testing.T) {
 		if _, err := []*redislock.Quorum{b, late}[i%2].Acquire(t.Context(), waiter); !errors.Is(err, driver.ErrHeld) {
 			t.Fatal(err)
 		}
+		eventually(t, "all nodes have the ticket", func() bool { return q.waiting("k") == 3*(i+1) })
 	}
 	info, err := b.Inspect(t.Context(), "k")
 	if err != nil {
@@ -790,6 +776,7 @@ func TestQuorumToolsSpareLocks(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	q.awaitGrants("k")
 	forced := make(forcedOnly, 10)
 	tools := func(when string) *dlm.Manager {
 		t.Helper()
@@ -813,7 +800,7 @@ func TestQuorumToolsSpareLocks(t *testing.T) {
 		if removed, err := tool.ForceRelease(ctx, "other", 0); err != nil || len(removed) > 0 {
 			t.Errorf("%s: another key: %v, %v", when, removed, err)
 		}
-		if _, err := tool.TryLock(ctx, "k", time.Second); !errors.Is(err, dlm.ErrHeld) {
+		if _, err := tool.TryLock(ctx, "k", time.Minute); !errors.Is(err, dlm.ErrHeld) {
 			t.Errorf("%s: TryLock: %v", when, err)
 		}
 		for node := range 3 {

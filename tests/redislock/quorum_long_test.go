@@ -22,11 +22,9 @@ func TestQuorumCrowd(t *testing.T) {
 	t.Parallel()
 	const waiters = 200
 	q := startNodes(t, 5, nil)
-	opts := q.options()
-	opts.LivenessWindow = 10 * window // not to be about busy machines
 	var managers []*dlm.Manager
 	for range 4 {
-		managers = append(managers, q.managerWith(nil, opts))
+		managers = append(managers, q.manager(nil))
 	}
 	var inside, served atomic.Int32
 	var wg sync.WaitGroup
@@ -34,7 +32,7 @@ func TestQuorumCrowd(t *testing.T) {
 		wg.Go(func() {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
 			defer cancel()
-			l, err := managers[i%len(managers)].AcquireLock(ctx, "k", 5*time.Second)
+			l, err := managers[i%len(managers)].AcquireLock(ctx, "k", time.Minute)
 			if err != nil {
 				t.Error(err)
 				return
@@ -61,8 +59,9 @@ func TestQuorumSilentNodes(t *testing.T) {
 	t.Parallel()
 	const rounds, short = 100, 200 * time.Millisecond
 	q := startNodes(t, 5, nil)
-	limit := q.options().NodeTimeout
-	patient, hasty := q.backend(), q.backend(func(o *redislock.QuorumOptions) { o.NodeTimeout = short })
+	const limit = 2 * time.Second
+	patient := q.backend(func(o *redislock.QuorumOptions) { o.NodeTimeout = limit })
+	hasty := q.backend(func(o *redislock.QuorumOptions) { o.NodeTimeout = short })
 	call := func(b *redislock.Quorum, key string) (took []time.Duration, errs []error) {
 		measure := func(f func() error) {
 			start := time.Now()

@@ -4,7 +4,6 @@ import (
 	"context"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/redis/go-redis/v9"
 
@@ -19,7 +18,9 @@ import (
 
 // quorumHarness is the harness of a quorum of servers.
 func quorumHarness(tb testing.TB, nodes []*servers.Redis) *drivertest.Harness {
-	opts := redislock.QuorumOptions{Prefix: newPrefix(), LivenessWindow: 3 * window, NodeTimeout: 2 * time.Second, MaxTTL: dlm.MaxTTL}
+	opts := redislock.QuorumOptions{
+		Prefix: newPrefix(), LivenessWindow: max(3*window, drivertest.LivenessWindow(tb, window)), NodeTimeout: shortTimeout, MaxTTL: dlm.MaxTTL,
+	}
 	// A node has half of the unit to respond.
 	h := testrig.Harness(tb, 2*unit, func(n *testrig.Network) (driver.Backend, error) {
 		var clients []redis.UniversalClient

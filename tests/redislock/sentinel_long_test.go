@@ -18,13 +18,13 @@ import (
 
 func TestConformanceSentinel(t *testing.T) {
 	t.Parallel()
-	s := servers.StartSentinel(t, nil)
+	s := startStableSentinel(t)
 	drivertest.Run(t, func(t *testing.T) *drivertest.Harness { return slower(harness(t, failover(s), redislock.Options{})) })
 }
 
 func TestConformanceSentinelAcknowledged(t *testing.T) {
 	t.Parallel()
-	s := servers.StartSentinel(t, nil)
+	s := startStableSentinel(t)
 	drivertest.Run(t, func(t *testing.T) *drivertest.Harness {
 		return slower(harness(t, failover(s), redislock.Options{Replicas: 1}))
 	})

@@ -22,15 +22,20 @@ func failover(s *servers.Sentinels) func(dialer) redis.UniversalClient {
 	}
 }
 
+// startStableSentinel starts sentinels that do not take a stall for a failure.
+func startStableSentinel(t *testing.T) *servers.Sentinels {
+	return servers.StartSentinel(t, &servers.SentinelConfig{DefaultTimeouts: true})
+}
+
 // An acknowledged lock survives a failover, and renewals follow the primary although
 // the application blocks the client's pool.
 func TestSentinelKeepsLock(t *testing.T) {
 	t.Parallel()
-	s := servers.StartSentinel(t, nil)
+	s := startStableSentinel(t)
 	c := redis.NewFailoverClient(&redis.FailoverOptions{MasterName: s.MasterName, SentinelAddrs: s.Addrs(), PoolSize: smallPool})
 	defer c.Close()
 	old := s.Primary()
-	acknowledged := backend(t, c, redislock.Options{Replicas: 1, ReplicaTimeout: 4 * time.Second})
+	acknowledged := backend(t, c, redislock.Options{Replicas: 1, ReplicaTimeout: ackTimeout})
 	lease := mustAcquire(t, acknowledged, request("k", "a", 10*time.Minute))
 	b := backend(t, c, redislock.Options{})
 	must(t, renew(t.Context(), b, lease))
@@ -46,7 +51,7 @@ func TestSentinelKeepsLock(t *testing.T) {
 // RED2: a client that is told to use replicas must not take their word for it.
 func TestSentinelReplicaOnly(t *testing.T) {
 	t.Parallel()
-	s := servers.StartSentinel(t, nil)
+	s := startStableSentinel(t)
 	client := redis.NewFailoverClient(&redis.FailoverOptions{
 		MasterName: s.MasterName, SentinelAddrs: s.Addrs(), ReplicaOnly: true,
 	})

@@ -27,27 +27,27 @@ func TestSingleGoesOn(t *testing.T) {
 		name  string
 		cfg   servers.RedisConfig
 		seen  string // a part of an error that the managers must have met
-		fault func(r *rig, seen func())
+		fault func(r *rig, seen func() bool)
 	}{
-		{"script flush", servers.RedisConfig{}, "", func(r *rig, seen func()) {
+		{"script flush", servers.RedisConfig{}, "", func(r *rig, seen func() bool) {
 			for range 20 {
 				r.s.MustDo("SCRIPT", "FLUSH")
 			}
 		}},
-		{"all connections killed", servers.RedisConfig{}, "", func(r *rig, seen func()) {
+		{"all connections killed", servers.RedisConfig{}, "", func(r *rig, seen func() bool) {
 			for range 3 {
 				r.s.MustDo("CLIENT", "KILL", "TYPE", "normal")
 				r.s.MustDo("CLIENT", "KILL", "TYPE", "pubsub")
 			}
 		}},
-		{"restart with data", servers.RedisConfig{Persist: true}, "", func(r *rig, seen func()) {
+		{"restart with data", servers.RedisConfig{Persist: true}, "", func(r *rig, seen func() bool) {
 			r.s.Kill()
 			r.s.Restart()
 		}},
 		{"loading", servers.RedisConfig{
 			Persist: true,
 			Args:    []string{"--key-load-delay", "300", "--loading-process-events-interval-bytes", "1024", "--aof-use-rdb-preamble", "no"},
-		}, "LOADING", func(r *rig, seen func()) {
+		}, "LOADING", func(r *rig, seen func() bool) {
 			r.s.MustDo("DEBUG", "POPULATE", "3000", "filler", "100")
 			r.s.MustDo("BGREWRITEAOF")
 			r.until("the log is rewritten", func() bool {
@@ -55,14 +55,18 @@ func TestSingleGoesOn(t *testing.T) {
 				p := info["Persistence"]
 				return err == nil && p["aof_rewrite_in_progress"] == "0" && p["aof_rewrite_scheduled"] == "0"
 			})
-			r.s.Restart()
+			// The load takes about a second, which a stalled client can miss.
+			r.until("a call meets LOADING", func() bool {
+				r.s.Restart()
+				return seen()
+			})
 		}},
-		{"no replicas", servers.RedisConfig{}, "NOREPLICAS", func(r *rig, seen func()) {
+		{"no replicas", servers.RedisConfig{}, "NOREPLICAS", func(r *rig, seen func() bool) {
 			r.s.MustDo("CONFIG", "SET", "min-replicas-to-write", "1")
-			seen()
+			r.until("a call is refused", seen)
 			r.s.MustDo("CONFIG", "SET", "min-replicas-to-write", "0")
 		}},
-		{"a save that fails", servers.RedisConfig{Args: []string{"--save", "3600", "1"}}, "MISCONF", func(r *rig, seen func()) {
+		{"a save that fails", servers.RedisConfig{Args: []string{"--save", "3600", "1"}}, "MISCONF", func(r *rig, seen func() bool) {
 			dump := filepath.Join(r.s.Dir(), "dump.rdb")
 			if err := os.Mkdir(dump, 0o700); err != nil {
 				r.Fatal(err)
@@ -75,15 +79,15 @@ func TestSingleGoesOn(t *testing.T) {
 				})
 			}
 			save("err")
-			seen()
+			r.until("a call is refused", seen)
 			if err := os.Remove(dump); err != nil {
 				r.Fatal(err)
 			}
 			save("ok")
 		}},
-		{"read only for a moment", servers.RedisConfig{}, "READONLY", func(r *rig, seen func()) {
+		{"read only for a moment", servers.RedisConfig{}, "READONLY", func(r *rig, seen func() bool) {
 			r.s.MustDo("REPLICAOF", "127.0.0.1", "1")
-			seen()
+			r.until("a call is refused", seen)
 			r.s.MustDo("REPLICAOF", "NO", "ONE")
 		}},
 	} {
@@ -97,10 +101,7 @@ func TestSingleGoesOn(t *testing.T) {
 			kept := r.take(m1, "kept", 20*time.Second)
 			l := r.load(m1, m2)
 			l.goesOn()
-			tt.fault(r, func() {
-				r.Helper()
-				r.until("a call meets "+tt.seen, func() bool { return journal.count(dlm.EventStoreError, tt.seen) > 0 })
-			})
+			tt.fault(r, func() bool { return journal.count(dlm.EventStoreError, tt.seen) > 0 })
 			l.goesOn()
 			l.stop()
 			if tt.seen != "" && journal.count(dlm.EventStoreError, tt.seen) == 0 {
@@ -118,12 +119,21 @@ func TestSingleGoesOn(t *testing.T) {
 func TestSingleReleaseRefused(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
-	m := r.plain()
+	b, ctx := r.backend(redislock.Options{}), newManualDeadline(t)
+	var releases atomic.Int64
+	m, err := dlm.NewManager(drivertest.Intercept(b, drivertest.Hooks{
+		Release: func(callCtx context.Context, lease driver.Lease) error {
+			if releases.Add(1) == 2 {
+				defer ctx.expire()
+			}
+			return b.Release(callCtx, lease)
+		},
+	}), &dlm.LockConfig{MaxRetries: -1})
+	must(t, err)
+	t.Cleanup(func() { r.end(m) })
 	l := r.take(m, "a", time.Minute)
 	r.s.MustDo("CONFIG", "SET", "min-replicas-to-write", "1")
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer cancel()
-	err := l.Release(ctx)
+	err = l.Release(ctx)
 	if !errors.Is(err, dlm.ErrNotApplied) || errors.Is(err, dlm.ErrLost) {
 		t.Errorf("a release that was refused: %v", err)
 	}
@@ -137,11 +147,12 @@ func TestSingleReleaseRefused(t *testing.T) {
 func TestSingleRestartWithoutData(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
-	m1, m2 := r.plain(), r.plain()
+	m1 := r.manager(r.client(redis.Options{}), dlm.LockConfig{RenewInterval: 500 * time.Millisecond}, redislock.Options{})
+	m2 := r.manager(r.client(redis.Options{}), dlm.LockConfig{MaxRetries: -1}, redislock.Options{})
 	var locks []*dlm.Lock
 	var waits []<-chan *dlm.Lock
 	for i := range 5 {
-		locks = append(locks, r.take(m1, fmt.Sprint(i), 3*time.Second))
+		locks = append(locks, r.take(m1, fmt.Sprint(i), longTTL))
 		waits = append(waits, r.later(m2, fmt.Sprint(i), time.Minute))
 	}
 	b := r.backend(redislock.Options{})
@@ -165,7 +176,7 @@ func TestSingleShortPause(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	var journal journal
-	m := r.manager(r.client(redis.Options{}), dlm.LockConfig{Observer: &journal, RenewInterval: 100 * time.Millisecond, CallTimeout: 300 * time.Millisecond}, redislock.Options{})
+	m := r.manager(r.client(redis.Options{}), dlm.LockConfig{Observer: &journal, RenewInterval: 100 * time.Millisecond, CallTimeout: 300 * time.Millisecond, MaxRetries: -1}, redislock.Options{})
 	l := r.take(m, "a", 20*time.Second)
 	next := r.later(r.plain(), "a", time.Minute)
 	r.queued(r.backend(redislock.Options{}), "a", 1)
@@ -270,9 +281,8 @@ func TestSingleSubscriptionLost(t *testing.T) {
 	}
 
 	releaseAll(handOver(take(), func() { r.until("the subscription stands", subscribed) }))
-	if got := grants.Load(); got != n {
-		t.Errorf("%d waiters were handed a lock, want %d", got, n)
-	}
+	// A poll can find the grant before its notification arrives.
+	r.until("every waiter is notified", func() bool { return grants.Load() == n })
 	// Without the right to the channel the subscription ends, and does not come
 	// back before the locks are released.
 	releaseAll(handOver(take(), func() {
@@ -284,9 +294,7 @@ func TestSingleSubscriptionLost(t *testing.T) {
 	}
 	r.s.MustDo("ACL", "SETUSER", "default", "allchannels")
 	releaseAll(handOver(take(), func() { r.until("the subscription stands again", subscribed) }))
-	if got := grants.Load(); got != 2*n {
-		t.Errorf("%d waiters were handed a lock after the gap, want %d", got-n, n)
-	}
+	r.until("every waiter is notified again", func() bool { return grants.Load() == 2*n })
 	r.clean()
 }
 
@@ -365,8 +373,9 @@ func TestSingleBlackhole(t *testing.T) {
 			}
 
 			proxy.Resume()
+			b := r.backend(redislock.Options{})
 			r.until("what was given up is freed", func() bool {
-				info, err := r.backend(redislock.Options{}).Inspect(t.Context(), "freed")
+				info, err := b.Inspect(t.Context(), "freed")
 				return err == nil && len(info.Holders) == 0
 			})
 			r.release(r.take(m, "held", time.Minute))

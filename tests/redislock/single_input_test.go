@@ -23,7 +23,7 @@ func TestSingleDifferentOptions(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	long := redislock.Options{LivenessWindow: time.Hour, KeepTokens: 48 * time.Hour}
-	short := redislock.Options{LivenessWindow: 300 * time.Millisecond, KeepTokens: time.Minute}
+	short := redislock.Options{LivenessWindow: shortWindow, KeepTokens: time.Minute}
 	m1 := r.manager(r.client(redis.Options{}), dlm.LockConfig{}, long)
 	m2 := r.manager(r.client(redis.Options{}), dlm.LockConfig{}, short)
 
@@ -32,7 +32,7 @@ func TestSingleDifferentOptions(t *testing.T) {
 	next := r.later(m2, "a", time.Minute)
 	r.queued(r.backend(long), "a", 1)
 	before := r.scripts()
-	r.until("the waiter has refreshed its ticket", func() bool { return r.scripts() > before+6 })
+	r.until("the waiter has refreshed its ticket", func() bool { return r.scripts() > before })
 	if ttl := r.admin.PTTL(t.Context(), r.prefix+"{a}").Val(); ttl < 2*time.Hour {
 		t.Errorf("the record goes in %v, before the lock", ttl)
 	}

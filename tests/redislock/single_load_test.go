@@ -40,8 +40,8 @@ func TestSingleManyWaiters(t *testing.T) {
 	t.Parallel()
 	const keys, each, most = 50, 10, 20
 	r := newRig(t, nil)
-	m := r.manager(r.client(redis.Options{PoolSize: 5, ClientName: "crowd"}), dlm.LockConfig{}, redislock.Options{})
-	kept := r.take(m, "kept", 3*time.Second)
+	m := r.manager(r.client(redis.Options{PoolSize: 5, ClientName: "crowd"}), dlm.LockConfig{RenewInterval: time.Second}, redislock.Options{})
+	kept := r.take(m, "kept", time.Minute)
 	other := r.plain()
 	var locks []*dlm.Lock
 	for i := range keys {
@@ -68,6 +68,7 @@ func TestSingleManyWaiters(t *testing.T) {
 	if n := r.connections("crowd"); n > most {
 		t.Errorf("%d connections of %d waiters, want at most %d", n, keys*each, most)
 	}
+	goOn(t, m, kept)
 	for _, l := range locks {
 		r.release(l)
 	}
@@ -115,7 +116,7 @@ func TestSingleHolderCutOff(t *testing.T) {
 func TestSingleOneSubscription(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
-	client := r.client(redis.Options{ClientName: "shared"})
+	client := r.client(redis.Options{ClientName: "shared", PoolSize: 20})
 	other := r.plain()
 	for range 5 {
 		m, err := redislock.NewLockManager(client, nil, nil)
@@ -158,7 +159,7 @@ func TestSingleClientClosed(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	client := r.client(redis.Options{})
-	m := r.manager(client, dlm.LockConfig{}, redislock.Options{LivenessWindow: time.Second})
+	m := r.manager(client, dlm.LockConfig{MaxRetries: -1}, redislock.Options{LivenessWindow: time.Second})
 	held := r.take(m, "held", expiringTTL)
 	r.take(r.plain(), "a", time.Minute)
 	ended := make(chan error, 1)
@@ -217,9 +218,9 @@ func TestSingleMergedCalls(t *testing.T) {
 			r := tt.start(t)
 			tt.options.Addr = r.s.Addr()
 			b := backend(t, r.client(tt.options), redislock.Options{})
-			calls := int64(0)
-			before := r.scripts()
+			rounds := 0
 			r.until("calls go together", func() bool {
+				before := r.scripts()
 				var wg sync.WaitGroup
 				for i := range 20 {
 					wg.Go(func() {
@@ -239,8 +240,8 @@ func TestSingleMergedCalls(t *testing.T) {
 					})
 				}
 				wg.Wait()
-				calls += 2 * 20
-				return t.Failed() || tt.apart && calls > 1000 || r.scripts()-before < calls/2
+				rounds++
+				return t.Failed() || tt.apart && rounds > 25 || r.scripts()-before < 20
 			})
 		})
 	}

@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -651,6 +652,17 @@ func TestSingleShortAmongLong(t *testing.T) {
 	}
 }
 
+// serverEnv adds environment variables to the servers of one test.
+type serverEnv struct {
+	*testing.T
+	vars []string
+}
+
+func (e serverEnv) PrepareServer(cmd *exec.Cmd, _ []int) error {
+	cmd.Env = append(cmd.Environ(), e.vars...)
+	return nil
+}
+
 // startOnClock starts a server whose wall clock the test sets.
 func startOnClock(t *testing.T) (r *rig, set func(offset time.Duration)) {
 	t.Helper()
@@ -674,9 +686,7 @@ func startOnClock(t *testing.T) (r *rig, set func(offset time.Duration)) {
 		}
 	}
 	write(0)
-	t.Setenv("LD_PRELOAD", lib)
-	t.Setenv("DLM_TEST_CLOCK", name)
-	r = newRig(t, nil)
+	r = rigOn(t, servers.StartRedis(serverEnv{t, []string{"LD_PRELOAD=" + lib, "DLM_TEST_CLOCK=" + name}}, nil))
 	return r, func(offset time.Duration) {
 		t.Helper()
 		write(offset)
@@ -689,8 +699,9 @@ func startOnClock(t *testing.T) (r *rig, set func(offset time.Duration)) {
 
 // TTL5, SEM6: the server's clock is set while locks are held and waited for.
 func TestSingleClockSet(t *testing.T) {
+	t.Parallel()
 	r, set := startOnClock(t)
-	b := r.backend(redislock.Options{LivenessWindow: 600 * time.Millisecond})
+	b := r.backend(redislock.Options{LivenessWindow: 5 * time.Second}) // its tickets outlast its grants
 	for _, tt := range []struct {
 		name   string
 		offset time.Duration
@@ -703,14 +714,14 @@ func TestSingleClockSet(t *testing.T) {
 			}
 			last[key] = n
 		}
-		m := r.manager(r.client(redis.Options{}), dlm.LockConfig{RenewInterval: 300 * time.Millisecond}, redislock.Options{LivenessWindow: 600 * time.Millisecond})
+		m := r.manager(r.client(redis.Options{}), dlm.LockConfig{RenewInterval: 300 * time.Millisecond}, redislock.Options{LivenessWindow: shortWindow})
 		kept := r.take(m, "kept", 20*time.Second)
 		token("kept", kept.Token)
 		ctx := t.Context()
 		for _, k := range kinds {
 			// They die: nobody renews them.
 			for i := range k.limit {
-				l, err := b.Acquire(ctx, driver.Request{Key: k.name, Owner: fmt.Sprint(i), TTL: 300 * time.Millisecond, Mode: k.mode, Limit: k.limit})
+				l, err := b.Acquire(ctx, driver.Request{Key: k.name, Owner: fmt.Sprint(i), TTL: shortTimeout, Mode: k.mode, Limit: k.limit})
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -723,20 +734,26 @@ func TestSingleClockSet(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		next := r.later(r.manager(r.client(redis.Options{}), dlm.LockConfig{}, redislock.Options{LivenessWindow: 600 * time.Millisecond}), "kept", time.Minute)
+		next := r.later(r.manager(r.client(redis.Options{}), dlm.LockConfig{}, redislock.Options{LivenessWindow: shortWindow}), "kept", time.Minute)
 		r.queued(b, "kept", 1)
 
 		set(tt.offset)
-		for _, k := range kinds {
-			// What seems to last longer than it can must not.
-			ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
-			l, err := m.Acquire(ctx, k.name, time.Minute, &dlm.AcquireOptions{Limit: k.limit})
-			cancel()
-			if err != nil {
-				t.Errorf("%s: %s: %v", tt.name, k.name, err)
-				continue
-			}
-			token(k.name, l.Token)
+		// What seems to last longer than it can must not.
+		locks, errs := make([]*dlm.Lock, len(kinds)), make([]error, len(kinds))
+		var wg sync.WaitGroup
+		for i, k := range kinds {
+			wg.Go(func() {
+				ctx, cancel := context.WithTimeout(ctx, patience)
+				defer cancel()
+				locks[i], errs[i] = m.Acquire(ctx, k.name, time.Minute, &dlm.AcquireOptions{Limit: k.limit})
+			})
+		}
+		wg.Wait()
+		if err := errors.Join(errs...); err != nil {
+			t.Fatalf("%s: %v", tt.name, err)
+		}
+		for _, l := range locks {
+			token(l.Key, l.Token)
 			r.release(l)
 		}
 		if tt.offset > 0 || tt.name == "to now" {
@@ -862,7 +879,7 @@ return 1`
 			ctx := t.Context()
 			var last int64
 			for i := range k.limit {
-				l, err := b.Acquire(ctx, driver.Request{Key: k.name, Owner: fmt.Sprint(i), TTL: 3 * time.Second, Mode: k.mode, Limit: k.limit})
+				l, err := b.Acquire(ctx, driver.Request{Key: k.name, Owner: fmt.Sprint(i), TTL: expiringTTL, Mode: k.mode, Limit: k.limit})
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -878,7 +895,7 @@ return 1`
 			}
 			last += time.Hour.Microseconds()
 			info, err := b.Inspect(ctx, k.name)
-			if err != nil || len(info.Holders) != k.limit || info.Holders[0].Remaining > 3*time.Second {
+			if err != nil || len(info.Holders) != k.limit || info.Holders[0].Remaining > expiringTTL {
 				t.Errorf("%+v, %v", info, err)
 			}
 			var l driver.Lease

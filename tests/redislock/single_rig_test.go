@@ -29,7 +29,10 @@ type rig struct {
 
 func newRig(t *testing.T, cfg *servers.RedisConfig) *rig {
 	t.Helper()
-	s := servers.StartRedis(t, cfg)
+	return rigOn(t, servers.StartRedis(t, cfg))
+}
+
+func rigOn(t *testing.T, s *servers.Redis) *rig {
 	r := &rig{T: t, s: s, prefix: "dlm:", admin: redis.NewClient(&redis.Options{Addr: s.Addr()})}
 	t.Cleanup(func() { r.admin.Close() })
 	return r
@@ -327,9 +330,16 @@ func (l *load) stop() {
 // may be: a busy machine gets a moment.
 func (r *rig) lossOf(l *dlm.Lock) *dlm.LostError {
 	r.Helper()
-	closed(r, "the loss of a lock", l.Done())
-	if late := time.Since(l.Deadline()); late > 2*time.Second {
-		r.Errorf("the loss was told %v after the deadline", late)
+	r.until("the lock is lost or past its deadline", func() bool {
+		select {
+		case <-l.Done():
+			return true
+		default:
+			return time.Now().After(l.Deadline())
+		}
+	})
+	if !closesWithin(l.Done(), 2500*time.Millisecond) {
+		r.Fatalf("no loss was reported %v after the deadline", time.Since(l.Deadline()))
 	}
 	lost, ok := errors.AsType[*dlm.LostError](l.Err())
 	if !ok {

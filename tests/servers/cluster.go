@@ -38,6 +38,14 @@ func StartCluster(tb TB, primaries, replicas int, args ...string) *Cluster {
 		tb.Fatalf("servers: creating a cluster: %v", err)
 	}
 	c.WaitReady()
+	if replicas == 0 && option(args, "--cluster-node-timeout") == "" {
+		// The short timeout has sped up the start. With no failover to wait for, it would
+		// only turn a stall into an outage.
+		for _, r := range c.Nodes {
+			r.MustDo("CONFIG", "SET", "cluster-node-timeout", "15000")
+		}
+		c.WaitReady()
+	}
 	return c
 }
 
@@ -71,7 +79,7 @@ func (c *Cluster) create(primaries int) error {
 	ctx, cancel := context.WithTimeout(context.Background(), startPatience)
 	defer cancel()
 	for i, r := range c.Nodes {
-		id, err := r.ask(ctx, "CLUSTER", "MYID")
+		id, err := r.Do(ctx, "CLUSTER", "MYID")
 		if err != nil {
 			return err
 		}
@@ -87,13 +95,13 @@ func (c *Cluster) create(primaries int) error {
 			}
 		}
 		// Nodes that begin with the same epoch would have to settle that first.
-		if _, err := r.ask(ctx, "CLUSTER", "SET-CONFIG-EPOCH", strconv.Itoa(i+1)); err != nil {
+		if _, err := r.Do(ctx, "CLUSTER", "SET-CONFIG-EPOCH", strconv.Itoa(i+1)); err != nil {
 			return err
 		}
 	}
 	for _, r := range c.Nodes[1:] {
 		bus := cmp.Or(r.bus, r.port+10000)
-		if _, err := c.Nodes[0].ask(ctx, "CLUSTER", "MEET", "127.0.0.1", strconv.Itoa(r.port), strconv.Itoa(bus)); err != nil {
+		if _, err := c.Nodes[0].Do(ctx, "CLUSTER", "MEET", "127.0.0.1", strconv.Itoa(r.port), strconv.Itoa(bus)); err != nil {
 			return err
 		}
 	}

@@ -27,9 +27,9 @@ func (c *Cluster) BeginMigration(slot int, to *Redis) (finish func()) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), changePatience)
 	defer cancel()
-	_, err := to.ask(ctx, "CLUSTER", "SETSLOT", strconv.Itoa(slot), "IMPORTING", from.id)
+	_, err := to.Do(ctx, "CLUSTER", "SETSLOT", strconv.Itoa(slot), "IMPORTING", from.id)
 	if err == nil {
-		_, err = from.ask(ctx, "CLUSTER", "SETSLOT", strconv.Itoa(slot), "MIGRATING", to.id)
+		_, err = from.Do(ctx, "CLUSTER", "SETSLOT", strconv.Itoa(slot), "MIGRATING", to.id)
 	}
 	if err == nil {
 		err = moveKeys(ctx, slot, from, to)
@@ -52,7 +52,7 @@ func (c *Cluster) BeginMigration(slot int, to *Redis) (finish func()) {
 // moveKeys moves all keys of a slot.
 func moveKeys(ctx context.Context, slot int, from, to *Redis) error {
 	for {
-		v, err := from.ask(ctx, "CLUSTER", "GETKEYSINSLOT", strconv.Itoa(slot), "100")
+		v, err := from.Do(ctx, "CLUSTER", "GETKEYSINSLOT", strconv.Itoa(slot), "100")
 		if err != nil {
 			return err
 		}

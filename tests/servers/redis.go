@@ -488,9 +488,11 @@ func (r *Redis) MustDo(args ...string) any {
 // Role returns "master", "slave" or "sentinel", as the server itself says.
 func (r *Redis) Role() string {
 	r.tb.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), 5*askPatience)
-	defer cancel()
-	role, err := r.role(ctx)
+	var role string
+	err := poll(5*askPatience, func(ctx context.Context) (err error) {
+		role, err = r.role(ctx)
+		return err
+	})
 	if err != nil {
 		r.tb.Fatalf("servers: %v", err)
 	}

@@ -175,7 +175,7 @@ func TestNodeOfClusterHangs(t *testing.T) {
 	})
 	t.Cleanup(func() { client.Close() })
 	d := New(client, Config{})
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	for range maxPipelines {
 		go func() { _ = probeKey(ctx, d, "bar") }()
