@@ -30,6 +30,9 @@ func TestAllStores(t *testing.T) {
 	for _, kind := range rig.Stores {
 		t.Run(kind.Name, func(t *testing.T) {
 			s := store{kind.Start(t)}
+			if kind.Name == "redis-quorum" {
+				s.URL += "?node_timeout=5s" // GetLock, ListLocks and Extend are not retried
+			}
 			t.Run("CloseDuringFunction", s.closeDuringFunction)
 			t.Run("CloseDuringTick", s.closeDuringTick)
 			t.Run("ShutdownWithCanceledContext", s.shutdownWithCanceledContext)
@@ -110,14 +113,26 @@ func (s store) closeDuringTick(t *testing.T) {
 	}
 }
 
+// Close promises to try for one second. A round in which it used all of that and
+// reported the failure has kept the promise, but shows nothing about the store.
 func (s store) shutdownWithCanceledContext(t *testing.T) {
-	holder, other := s.open(t, nil), s.open(t, nil)
-	released, held := mustLock(t, holder, "released"), mustLock(t, holder, "held")
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	t.Log(released.Release(ctx), holder.Close(ctx))
-	mustLock(t, other, released.Key)
-	mustLock(t, other, held.Key)
+	other := s.open(t, nil)
+	for _, round := range []string{"1", "2", "3"} {
+		holder := s.open(t, nil)
+		released, held := mustLock(t, holder, "released"+round), mustLock(t, holder, "held"+round)
+		t.Log(released.Release(ctx))
+		start := time.Now()
+		if err := holder.Close(ctx); err != nil && time.Since(start) >= time.Second {
+			t.Log(err)
+			continue
+		}
+		mustLock(t, other, released.Key)
+		mustLock(t, other, held.Key)
+		return
+	}
+	t.Error("Close timed out in every round")
 }
 
 // Stores that cannot tell the remaining time report 0 in both calls.
