@@ -596,13 +596,9 @@ func TestSweep(t *testing.T) {
 	n := 0
 	r.Until("nothing of them is left", func() bool {
 		r.s.MustDo("postgres", "update dlm.keys set stays = 0, last = last + 1000000000000 where key like 'dead%'::bytea and stays <> 0")
-		n++
-		lease, err := b.Acquire(t.Context(), driver.Request{Key: fmt.Sprint("live", n), Owner: "a", TTL: time.Minute, Limit: 1})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := b.Release(t.Context(), lease); err != nil {
-			t.Fatal(err)
+		for range 10 { // about one new key in ten starts a sweep
+			n++
+			r.Must(b.Release(t.Context(), r.Granted(b, alone(fmt.Sprint("live", n), "a"))))
 		}
 		rows := r.s.MustDo("postgres", "select (select count(*) from dlm.keys where key like 'dead%'::bytea) + (select count(*) from dlm.tickets) + (select count(*) from dlm.holds)")
 		return rows[0][0] == "0"
