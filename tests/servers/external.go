@@ -13,7 +13,7 @@ func ChildCommand(ctx context.Context, program string, args ...string) *exec.Cmd
 }
 
 // PortRange returns the first of n consecutive free loopback ports, which no
-// other server of this process will use.
+// other test server will use.
 func PortRange(tb TB, n int) int {
 	for {
 		first, err := takePort()
@@ -27,13 +27,10 @@ func PortRange(tb TB, n int) int {
 }
 
 func takeRange(from, to int) bool {
-	ports.Lock()
-	defer ports.Unlock()
 	for port := from; port < to; port++ {
-		if ports.taken[port] || !bindable(port) {
+		if !reservePort(port) {
 			return false
 		}
-		ports.taken[port] = true
 	}
 	return true
 }

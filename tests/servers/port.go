@@ -5,8 +5,10 @@ import (
 	"errors"
 	"math/rand/v2"
 	"net"
+	"runtime"
 	"strconv"
 	"sync"
+	"syscall"
 )
 
 const (
@@ -17,44 +19,53 @@ const (
 	lastPort  = 30000
 )
 
-// ports are those in use by servers of this process, dead ones included.
-var ports struct {
-	sync.Mutex
-	taken map[int]bool
-}
+// A port is reserved by binding the UDP port that is this much higher. Other test
+// processes then leave it alone, even while its server is down.
+const reservationOffset = lastPort - firstPort
 
-// takePort returns a port that nobody listens on. Another process may take the
-// same one at the same time: a server that finds it in use needs another one.
+// reservations maps this process's ports to the net.PacketConn that reserves each.
+var reservations sync.Map
+
+// takePort reserves a port that nobody listens on. An unrelated program may still
+// bind it: a server that finds it in use needs another one.
 func takePort() (int, error) {
-	ports.Lock()
-	defer ports.Unlock()
 	for range 1000 {
-		port := firstPort + rand.IntN(lastPort-firstPort)
-		if ports.taken[port] || !bindable(port) {
-			continue
+		if port := firstPort + rand.IntN(lastPort-firstPort); reservePort(port) {
+			return port, nil
 		}
-		if ports.taken == nil {
-			ports.taken = map[int]bool{}
-		}
-		ports.taken[port] = true
-		return port, nil
 	}
 	return 0, errors.New("no free port found")
 }
 
-// givePort says that a port is not needed any more.
-func givePort(port int) {
-	ports.Lock()
-	defer ports.Unlock()
-	delete(ports.taken, port)
-}
-
-func bindable(port int) bool {
-	l, err := listen(address(port))
+func reservePort(port int) bool {
+	reservation, err := new(net.ListenConfig).ListenPacket(context.Background(), "udp", address(port+reservationOffset))
 	if err != nil {
 		return false
 	}
-	return l.Close() == nil
+	if !bindable(port) {
+		reservation.Close()
+		return false
+	}
+	reservations.Store(port, reservation)
+	return true
+}
+
+// givePort ends a port's reservation, if it has one.
+func givePort(port int) {
+	if reservation, ok := reservations.LoadAndDelete(port); ok {
+		reservation.(net.PacketConn).Close()
+	}
+}
+
+func bindable(port int) bool {
+	// A child forked now would keep the listener open until its exec. On some other
+	// systems, package net takes this lock itself.
+	if runtime.GOOS == "linux" {
+		syscall.ForkLock.RLock()
+		defer syscall.ForkLock.RUnlock()
+	}
+	l, err := listen(address(port))
+	return err == nil && l.Close() == nil
 }
 
 func listen(addr string) (net.Listener, error) {
