@@ -3,6 +3,7 @@ package verify
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -67,9 +68,11 @@ func (l *link) Listen(ctx context.Context, manager string, handle func(driver.Ev
 	})
 }
 
-// simulate runs the workload on a fake clock. Each client in turn gets slow
-// responses and is then cut off, until ten locks have been lost. Finally the store restarts.
-func simulate(t *testing.T, plant func(*link) driver.Backend) *Result {
+// simulate runs the workload on a fake clock. In a round, each client in turn gets slow
+// responses and is then cut off, and finally the store restarts. What a round provokes
+// depends on the interleaving, so rounds repeat until the result so far is conclusive.
+func simulate(t *testing.T, plant func(*link) driver.Backend, conclusive func(*Result) bool) *Result {
+	const maxRounds = 50
 	var history History
 	synctest.Test(t, func(t *testing.T) {
 		store, links := memlock.NewStore(), make([]link, DefaultClients)
@@ -84,31 +87,27 @@ func simulate(t *testing.T, plant func(*link) driver.Backend) *Result {
 			return NewClient(plant(l))
 		}})
 		must(t, err)
-		for i := 0; losses(run.History()) < 10 && i < 200; i++ {
-			l, end := &links[i%len(links)], run.Fault("delay, then partition")
-			l.slow.Store(true)
-			time.Sleep(simulatedTTL / 2)
-			l.cut.Store(true)
-			time.Sleep(simulatedTTL + time.Second)
-			l.slow.Store(false)
-			l.cut.Store(false)
-			end()
-			time.Sleep(time.Second)
+		for round := 0; round < maxRounds && !conclusive(Check(run.History())); round++ {
+			for i := range links {
+				links[i].disturb(run)
+			}
+			restarts.Add(1)
 		}
-		restarts.Add(1)
-		time.Sleep(10 * time.Second)
 		history = run.Finish(t.Context())
 	})
 	return Check(history)
 }
 
-func losses(h History) (n int) {
-	for i := range h {
-		if h[i].Type == eventEnd && h[i].Outcome != outcomeOK {
-			n++
-		}
-	}
-	return n
+func (l *link) disturb(run *Run) {
+	end := run.Fault("delay, then partition")
+	l.slow.Store(true)
+	time.Sleep(simulatedTTL / 2)
+	l.cut.Store(true)
+	time.Sleep(simulatedTTL + time.Second)
+	l.slow.Store(false)
+	l.cut.Store(false)
+	end()
+	time.Sleep(time.Second)
 }
 
 func must(t *testing.T, err error) {
@@ -119,24 +118,31 @@ func must(t *testing.T, err error) {
 }
 
 func TestCorrectBackendPasses(t *testing.T) {
-	r := simulate(t, func(l *link) driver.Backend { return l })
-	if r.Verdict != Pass || r.LostEarly > 0 || min(r.Lost, r.UnknownOutcomes, r.RejectedWrites) == 0 {
-		t.Errorf("want a pass with expired locks, unknown outcomes and rejected writes:\n%s", r)
+	r := simulate(t, func(l *link) driver.Backend { return l }, func(r *Result) bool { return len(uncovered(r)) == 0 })
+	if r.Verdict != Pass || r.LostEarly > 0 {
+		t.Errorf("want a pass with no lock lost early:\n%s", r)
+	}
+	if missing := uncovered(r); len(missing) > 0 {
+		t.Errorf("the workload lacks %q:\n%s", missing, r)
 	}
 	if limit := (DefaultRate + defaultProbeRate) * r.Duration.Seconds(); float64(len(r.timeline.calls)) > limit {
 		t.Errorf("%d calls, want at most %.0f", len(r.timeline.calls), limit)
 	}
-	covered := map[string]bool{}
+}
+
+// uncovered lists what a run should have exercised, and has not.
+func uncovered(r *Result) []string {
+	covered := map[string]bool{"ten losses": r.Lost >= 10}
+	for _, e := range r.timeline.history {
+		covered[string(e.Outcome)] = true
+	}
 	for _, a := range r.timeline.calls {
 		covered[string(a.kind)] = covered[string(a.kind)] || a.used
-		covered["canceled"] = covered["canceled"] || a.canceled && a.returned < r.Duration
-		covered["renewed"] = covered["renewed"] || a.used && a.validTo-a.returned > simulatedTTL
+		covered["canceled call"] = covered["canceled call"] || a.canceled && a.returned < r.Duration
+		covered["renewed"] = covered["renewed"] || a.used && a.ended && a.validTo-a.returned > simulatedTTL
 	}
-	for _, want := range []string{"lock", "read", "permit", "leader", "probe", "canceled", "renewed"} {
-		if !covered[want] {
-			t.Errorf("the workload had no %s acquisition", want)
-		}
-	}
+	wanted := []string{"lock", "read", "permit", "leader", "probe", "canceled call", "renewed", "ten losses", "unknown", "rejected"}
+	return slices.DeleteFunc(wanted, func(name string) bool { return covered[name] })
 }
 
 func TestPlantedBugsAreCaught(t *testing.T) {
@@ -150,8 +156,8 @@ func TestPlantedBugsAreCaught(t *testing.T) {
 		{"wake-up for the wrong key", CheckOverlap, func(l *link) driver.Backend { return &wrongWakeUp{link: l} }},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			r := simulate(t, tc.plant)
-			if r.Verdict != Fail || r.Status(tc.check) != Fail || r.Status(CheckLinearizable) != Fail {
+			caught := func(r *Result) bool { return r.Status(tc.check) == Fail && r.Status(CheckLinearizable) == Fail }
+			if r := simulate(t, tc.plant, caught); r.Verdict != Fail || !caught(r) {
 				t.Errorf("want %s and linearizability to fail:\n%s", tc.check, r)
 			}
 		})
