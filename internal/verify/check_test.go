@@ -97,6 +97,16 @@ func TestLinearizabilityAcrossSegments(t *testing.T) {
 	}
 }
 
+func TestLossAfterTheDeadlineIsNotEarly(t *testing.T) {
+	for noticed, want := range map[time.Duration]int{21: 1, 90: 0} {
+		h := held("a", KindLock, 1, 1, 2, noticed)
+		h[2].Outcome = outcomeDropped
+		if r := Check(historyOf(withTokens, h)); r.Lost != 1 || r.LostEarly != want {
+			t.Errorf("noticed at %d: %d lost, %d early; want 1 and %d", noticed, r.Lost, r.LostEarly, want)
+		}
+	}
+}
+
 func TestLateWrite(t *testing.T) {
 	for name, tc := range map[string]struct {
 		earlier, later     int64
@@ -183,6 +193,7 @@ func TestReadHistoryRejectsBadInput(t *testing.T) {
 		header + `{"type":"ca`:                   "line 2: unexpected end",
 		header + `{"type":"other"}`:              "unknown event type",
 		header + `{"type":"grant","client":"a","id":1}`: "without a call",
+		header + `{"type":"grant","client":"a"}`:        "without a call",
 	} {
 		if _, err := ReadHistory(strings.NewReader(input)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, want %q", input, err, want)

@@ -19,11 +19,12 @@ func (r *Result) countOperations(h History) {
 			r.UnknownOutcomes++
 		case e.Outcome == outcomeRejected:
 			r.RejectedWrites++
-		case e.Type == eventEnd && e.Outcome == outcomeLost:
+		case e.Type == eventEnd && e.Outcome != outcomeOK:
 			r.Lost++
-		case e.Type == eventEnd && e.Outcome == outcomeDropped:
-			r.Lost++
-			r.LostEarly++
+			// After a pause, the store's notice can overtake the holder's own timer.
+			if e.Outcome == outcomeDropped && e.At < e.Until {
+				r.LostEarly++
+			}
 		}
 	}
 	for _, a := range r.timeline.calls {

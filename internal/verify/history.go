@@ -52,6 +52,9 @@ var eventTypes = []EventType{
 	eventConnect, eventReady, eventCall, eventFail, eventGrant, eventValid, eventWrite, eventEnd, eventRelease, eventIdle, eventInspect,
 }
 
+// eventsOfACall must follow an eventCall with the same client and ID.
+var eventsOfACall = []EventType{eventFail, eventGrant, eventValid, eventWrite, eventEnd, eventRelease}
+
 // Outcome is the result of a call. It is empty for a success.
 type Outcome string
 
@@ -168,7 +171,7 @@ func (e *Event) validate(first bool, called map[callID]bool) error {
 		return fmt.Errorf("unknown event type %q", e.Type)
 	case e.Type == eventCall:
 		called[e.callID()] = true
-	case e.Client != "" && e.ID != 0 && !called[e.callID()]:
+	case slices.Contains(eventsOfACall, e.Type) && !called[e.callID()]:
 		return fmt.Errorf("%s event without a call", e.Type)
 	}
 	return nil
