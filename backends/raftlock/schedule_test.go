@@ -137,7 +137,7 @@ func (c *testCluster) awaitEqualStates(t *testing.T) {
 	})
 }
 
-func eventually(t *testing.T, what string, condition func() bool) {
+func eventually(t testing.TB, what string, condition func() bool) {
 	t.Helper()
 	for end := time.Now().Add(time.Minute); !condition(); time.Sleep(70 * time.Millisecond) {
 		if time.Now().After(end) {

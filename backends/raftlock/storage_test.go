@@ -51,8 +51,10 @@ func TestEntryOfANewerVersionStopsTheNode(t *testing.T) {
 	})
 }
 
-func TestRestartFromDisk(t *testing.T) {
-	t.Parallel()
+// In fake time, a slow fsync cannot trip the commit watchdog.
+func TestRestartFromDisk(t *testing.T) { inBubble(t, restartFromDisk) }
+
+func restartFromDisk(t *testing.T) {
 	cfg := Config{Dir: filepath.Join(t.TempDir(), "new", "dir")}
 	n := startOnDisk(t, cfg)
 	b := backendOn(t, n)

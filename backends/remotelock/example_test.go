@@ -15,14 +15,14 @@ func Example() {
 	defer stop()
 
 	// For a cluster, list all nodes, and set Options.TLS and Options.Token.
-	m, err := remotelock.NewLockManager(ctx, []string{addr}, nil, nil)
+	m, err := remotelock.NewLockManager(ctx, []string{addr}, nil, &remotelock.Options{Timeout: 10 * time.Second})
 	if err != nil {
 		log.Print(err)
 		return
 	}
 	defer m.Close(ctx)
 
-	lock, err := m.AcquireLock(ctx, "billing/invoices", 30*time.Second)
+	lock, err := m.AcquireLock(ctx, "billing/invoices", time.Minute)
 	if err != nil {
 		log.Print(err)
 		return

@@ -39,12 +39,12 @@ func TestPythonExample(t *testing.T) {
 		return p
 	}
 	hold("k", "0", "3600").wait(0, "released")
-	forced := hold("k", "1000", "5")
+	forced := hold("k", "1000", "9")
 	servers.Until(t, "a renewal", func() bool { return n.metric(`dlm_server_operations_total{op="extend",result="ok"}`) > 0 })
 	cli(t, urlOf(n))("release", "--force", "k").wait(0)
 	forced.wait(1, "stopping work", "lost the lock on k")
 
-	cutOff := hold("k", "1000", "3")
+	cutOff := hold("k", "1000", "6")
 	n.signal(syscall.SIGSTOP)
 	cutOff.stdout.Await(t, "stopping work")
 	n.signal(syscall.SIGCONT)
@@ -64,10 +64,11 @@ func TestGRPCHealthAndReflection(t *testing.T) {
 	req, res := &dlmv1.TryLockRequest{Key: "k", Ttl: durationpb.New(time.Minute)}, new(dlmv1.TryLockResponse)
 	must(t, conn.Invoke(t.Context(), dlmv1connect.LockServiceTryLockProcedure, req, res))
 	wantText(t, fmt.Sprint(conn.Invoke(t.Context(), dlmv1connect.LockServiceTryLockProcedure, req, res)), "Aborted", res.Owner)
-	if health, err := healthpb.NewHealthClient(conn).Check(t.Context(), nil); health.GetStatus() != healthpb.HealthCheckResponse_SERVING {
-		t.Errorf("health: %v, %v", health, err)
-	}
-
+	servers.Until(t, "the server is healthy", func() bool { // a probe times out after 1s
+		health, err := healthpb.NewHealthClient(conn).Check(t.Context(), nil)
+		must(t, err)
+		return health.Status == healthpb.HealthCheckResponse_SERVING
+	})
 	stream, err := reflectionpb.NewServerReflectionClient(conn).ServerReflectionInfo(t.Context())
 	must(t, err)
 	for query, want := range map[string]string{

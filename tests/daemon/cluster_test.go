@@ -30,7 +30,7 @@ func TestClusterMembership(t *testing.T) {
 	t.Parallel()
 	audit, ca := filepath.Join(t.TempDir(), "audit.log"), newAuthority(t)
 	cert, key := ca.issue("dlm-peer", time.Hour)
-	args := []string{"--audit-log", audit, "--heartbeat-timeout=1s", "--peer-cert", cert, "--peer-key", key, "--peer-ca", ca.file}
+	args := []string{"--audit-log", audit, stableLeader, "--peer-cert", cert, "--peer-key", key, "--peer-ca", ca.file}
 	nodes := startCluster(t, args...)
 	run := cli(t, urlOf(nodes...))
 	handle := run("acquire", "--ttl=1h", "k").wait(0)
@@ -68,13 +68,12 @@ func nextToken(t *testing.T, n *node) int64 {
 
 func TestSnapshotAndRestore(t *testing.T) {
 	t.Parallel()
-	file, old := filepath.Join(t.TempDir(), "backup"), serve(t).ready()
+	file, fresh, old := filepath.Join(t.TempDir(), "backup"), serve(t), serve(t).ready()
 	cli(t, urlOf(old))("cluster", "snapshot", file).wait(0, "saved")
 	cli(t, urlOf(old))("cluster", "snapshot", filepath.Join(file, "below")).wait(70, "cannot write")
 	last := nextToken(t, old)
 
-	fresh := serve(t).ready()
-	run := cli(t, urlOf(fresh))
+	run := cli(t, urlOf(fresh.ready()))
 	run("cluster", "restore", daemontest.File(t, "junk")).wait(64, "not a valid snapshot")
 	run("cluster", "restore", file, "--grant-delay=100ms").wait(0, "paused for 100ms")
 	if token := nextToken(t, fresh); token <= last {
@@ -93,7 +92,7 @@ func TestSnapshotAndRestore(t *testing.T) {
 func TestClusterScript(t *testing.T) {
 	t.Parallel()
 	script := spawn(t, []string{"DLM=" + dlmPath, fmt.Sprint("PORT=", servers.PortRange(t, 6))}, "../../scripts/cluster.sh")
-	run := cli(t, script.stdout.Await(t, `DLM_BACKEND=(\S+)\n`))
+	run := cli(t, script.stdout.Await(t, `DLM_BACKEND=(\S+)\n`)+"?timeout=5s")
 	run("run", "k", "--", "echo", "hello").wait(0, "hello")
 	script.signal(syscall.SIGTERM).wait(0, "leader")
 	run("ls").wait(69, "refused")
@@ -101,7 +100,7 @@ func TestClusterScript(t *testing.T) {
 
 func TestFullClusterReportsItsQuota(t *testing.T) {
 	t.Parallel()
-	nodes := startCluster(t, "--total-max-locks=1")
+	nodes := startCluster(t, stableLeader, "--total-max-locks=1")
 	cli(t, urlOf(nodes[0]))("acquire", "--ttl=1h", "k").wait(0)
 	spawn(t, nil, curlExample, "http://"+nodes[1].ready().addr).wait(1, "429", "REASON_QUOTA_EXCEEDED")
 }

@@ -17,8 +17,22 @@ import (
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
+func kill(n *node)   { n.signal(syscall.SIGKILL).wait(-1) }
+func drain(n *node)  { n.signal(syscall.SIGTERM).wait(0, "draining") }
+func freeze(n *node) { n.signal(syscall.SIGSTOP) }
+
+// behindProxies moves nodes behind proxies, and returns a fault that silences one.
+func behindProxies(t *testing.T, nodes []*node) (silence func(*node)) {
+	proxies := make(map[*node]*servers.Proxy)
+	for _, n := range nodes {
+		proxies[n] = servers.StartProxy(t, n.addr)
+		n.addr = proxies[n].Addr()
+	}
+	return func(n *node) { proxies[n].Blackhole() }
+}
+
 // survive checks that a lock and its queue outlive a fault of the node that serves them.
-func survive(t *testing.T, nodes []*node, fault syscall.Signal) {
+func survive(t *testing.T, nodes []*node, fault func(*node)) {
 	f := rig.Fixture{T: t}
 	b := dial(t, nil, addrs(nodes...)...)
 	m := f.Manage(b, nil)
@@ -30,12 +44,7 @@ func survive(t *testing.T, nodes []*node, fault syscall.Signal) {
 	}
 	victim := nodes[slices.IndexFunc(nodes, func(n *node) bool { return n.metric("dlm_server_waiters") > 0 })]
 	start := time.Now()
-	switch victim.signal(fault); fault {
-	case syscall.SIGTERM:
-		victim.wait(0, "draining")
-	case syscall.SIGKILL:
-		victim.wait(-1)
-	}
+	fault(victim)
 	f.Until("a renewal succeeds", func() bool { return lock.Extend(f.Ctx(), time.Minute) == nil })
 	t.Logf("renewed %v after the fault", time.Since(start))
 	for _, waiter := range queue {
@@ -54,9 +63,17 @@ func survive(t *testing.T, nodes []*node, fault syscall.Signal) {
 
 func TestClientLeavesAFailedRaftNode(t *testing.T) {
 	t.Parallel()
-	for name, fault := range map[string]syscall.Signal{"dead": syscall.SIGKILL, "frozen": syscall.SIGSTOP, "drained": syscall.SIGTERM} {
+	for name, fault := range map[string]func(*node){"dead": kill, "frozen": freeze, "drained": drain} {
 		t.Run(name, func(t *testing.T) { survive(t, startCluster(t, "--liveness-window=1m"), fault) })
 	}
+}
+
+// withLongLivenessWindow keeps tickets from expiring during a slow failover.
+func withLongLivenessWindow(storeURL string) string {
+	if strings.Contains(storeURL, "?") {
+		return storeURL + "&liveness_window=1m"
+	}
+	return storeURL + "?liveness_window=1m"
 }
 
 func TestStoreFailoverBetweenDaemons(t *testing.T) {
@@ -66,7 +83,7 @@ func TestStoreFailoverBetweenDaemons(t *testing.T) {
 			continue
 		}
 		t.Run(kind.Name, func(t *testing.T) {
-			storeURL := kind.Start(t).URL
+			storeURL := withLongLivenessWindow(kind.Start(t).URL)
 			pair := func() []*node {
 				return []*node{serve(t, "--store", storeURL).ready(), serve(t, "--store", storeURL).ready()}
 			}
@@ -77,8 +94,12 @@ func TestStoreFailoverBetweenDaemons(t *testing.T) {
 			remote("run", "--no-wait", "direct", "--", "true").wait(75)
 			direct("run", "--no-wait", "remote", "--", "true").wait(75)
 			remote("cluster", "status").wait(64, "has no cluster")
-			survive(t, nodes, syscall.SIGKILL)
-			survive(t, pair(), syscall.SIGSTOP)
+			survive(t, nodes, kill)
+			nodes, silence := pair(), freeze
+			if kind.Name == "sqlite" { // a process that is frozen in a transaction blocks the file
+				silence = behindProxies(t, nodes)
+			}
+			survive(t, nodes, silence)
 		})
 	}
 }
@@ -113,7 +134,7 @@ func TestClientStaysWithItsCluster(t *testing.T) {
 	first := serve(t, "--listen", addr)
 	b := dial(t, nil, addr)
 	f.Acquire(f.Manage(b, nil), "k", time.Hour)
-	first.signal(syscall.SIGKILL).wait(-1)
+	kill(first)
 	serve(t, "--listen", addr).ready() // on an empty directory
 	f.Until("the new cluster is refused", func() bool {
 		_, err := b.Acquire(f.Ctx(), driver.Request{Key: "k", Owner: "o", TTL: time.Hour, Limit: 1})

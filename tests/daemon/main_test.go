@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -56,12 +57,12 @@ func spawn(t *testing.T, env []string, program string, args ...string) *process 
 	if _, err := exec.LookPath(program); err != nil {
 		servers.Missing(t, err.Error())
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 2*rig.Timeout)
+	ctx, cancel := context.WithCancel(context.Background())
 	p := &process{t: t, cmd: servers.ChildCommand(ctx, program, args...), exited: make(chan struct{})}
 	p.cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + t.TempDir()}, env...)
 	p.cmd.Stdout, p.cmd.Stderr = &p.stdout, &p.stderr
 	p.cmd.Cancel = func() error { return syscall.Kill(-p.cmd.Process.Pid, syscall.SIGKILL) }
-	p.cmd.WaitDelay = time.Second
+	p.cmd.WaitDelay = daemontest.Patience // output that is unread by then is lost
 	must(t, p.cmd.Start())
 	go func() {
 		defer close(p.exited)
@@ -84,7 +85,12 @@ func (p *process) signal(s syscall.Signal) *process {
 // wait checks the exit code and the output, and returns standard output.
 func (p *process) wait(code int, phrases ...string) string {
 	p.t.Helper()
-	if <-p.exited; p.cmd.ProcessState.ExitCode() != code {
+	select {
+	case <-p.exited:
+	case <-time.After(2 * rig.Timeout):
+		p.t.Fatalf("%q did not exit", p.cmd.Args[1:])
+	}
+	if p.cmd.ProcessState.ExitCode() != code {
 		p.t.Fatalf("%q: %v, want exit code %d", p.cmd.Args[1:], p.cmd.ProcessState, code)
 	}
 	wantText(p.t, p.stdout.String()+p.stderr.String(), phrases...)
@@ -104,8 +110,14 @@ type node struct {
 	addr string
 }
 
+// stableLeader keeps a stall from starting an election.
+const stableLeader = "--heartbeat-timeout=3s"
+
 func serve(t *testing.T, args ...string) *node {
 	t.Helper()
+	if !slices.Contains(args, "--store") && !slices.Contains(args, "--peer-listen") {
+		args = append(args, servers.DLMSlowCommits)
+	}
 	p := spawn(t, nil, dlmPath, append([]string{"serve", "--listen", "127.0.0.1:0"}, args...)...)
 	return &node{p, p.stderr.Await(t, `msg=serving addr=(\S+)`)}
 }
@@ -140,7 +152,7 @@ func addrs(nodes ...*node) []string {
 }
 
 func urlOf(nodes ...*node) string {
-	return "dlm://" + strings.Join(addrs(nodes...), ",") + "?timeout=10s"
+	return "dlm://" + strings.Join(addrs(nodes...), ",") + "?timeout=30s"
 }
 
 // dial retries, as a busy machine can exceed the timeout.

@@ -96,7 +96,7 @@ func TestReloadOnSIGHUP(t *testing.T) {
 
 	replace(-time.Hour, "")
 	n.stderr.Await(t, "reload failed.*no clients.*expired")
-	cli(t, oldCA.urlOf(n)+"&token=first")("acquire", "k").wait(0)
+	cli(t, oldCA.urlOf(n)+"&token=first")("acquire", "--ttl=1h", "k").wait(0)
 
 	replace(time.Hour, daemontest.Client("second"))
 	n.stderr.Await(t, "reloaded")

@@ -67,7 +67,7 @@ func (f fixture) start(name string, args ...string) *process {
 	f.Cleanup(cancel)
 	p := &process{Cmd: servers.ChildCommand(ctx, f.program(name), args...)}
 	p.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + home, "TMPDIR=" + home}
-	p.Stdout, p.Stderr, p.WaitDelay = &p.log, &p.log, time.Second
+	p.Stdout, p.Stderr, p.WaitDelay = &p.log, &p.log, 10*time.Second // unread output is then lost
 	p.Cancel = func() error { return syscall.Kill(-p.Process.Pid, syscall.SIGKILL) }
 	f.Must(p.Start())
 	f.Cleanup(func() {
@@ -101,7 +101,7 @@ func (f fixture) serve(args ...string) site {
 
 // serveRaft starts a single node and waits until it leads.
 func (f fixture) serveRaft(args ...string) site {
-	s := f.serve(append([]string{"serve", "--name=n1"}, args...)...)
+	s := f.serve(append([]string{"serve", "--name=n1", servers.DLMSlowCommits}, args...)...)
 	f.Until("the node is ready", func() bool { return f.get(s.url+"/readyz") == "ok\n" })
 	return s
 }

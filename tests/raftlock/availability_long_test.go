@@ -78,7 +78,7 @@ func acquireFreeKey(m *dlm.Manager, timeout time.Duration) (granted time.Time, e
 
 func newManager(t *testing.T, nodes ...*servers.DLM) *dlm.Manager {
 	t.Helper()
-	m, err := dlm.NewManager(connect(t, nodes...), nil)
+	m, err := dlm.NewManager(connectWith(t, nil, nodes), nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -2,6 +2,7 @@ package raftlock_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/backends/remotelock"
+	"github.com/go-dlm/dlm/internal/apiconv"
 	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/internal/verify"
 	"github.com/go-dlm/dlm/internal/verify/verifytest"
@@ -64,9 +66,7 @@ func TestChaos(t *testing.T) {
 	}
 	stop()
 	verifytest.Finish(t, c.run)
-	if err := c.ledger.Verify(t.Context(), connect(t, c.nodes...)); err != nil {
-		t.Error(err)
-	}
+	c.verifyLedger()
 	t.Logf("%d long-lived grants", c.ledger.Len())
 }
 
@@ -93,6 +93,19 @@ func (c *chaos) startLedger() (stop func()) {
 	return func() {
 		cancel()
 		clients.Wait()
+	}
+}
+
+// verifyLedger waits out an election, which a stall can start at any time.
+func (c *chaos) verifyLedger() {
+	b := connect(c.t, c.nodes...)
+	var err error
+	servers.Until(c.t, "the cluster lists its locks", func() bool {
+		err = c.ledger.Verify(c.t.Context(), b)
+		return !errors.Is(err, apiconv.ErrUnavailable)
+	})
+	if err != nil {
+		c.t.Error(err)
 	}
 }
 

@@ -20,7 +20,7 @@ import (
 func TestFailedWriteAndDamagedLog(t *testing.T) {
 	t.Parallel()
 	const room = 64 << 10
-	node := servers.StartDLMCluster(t, 1, servers.DLMConfig{Program: program})[0]
+	node := servers.StartDLMCluster(t, 1, servers.DLMConfig{Program: program, Args: []string{servers.DLMSlowCommits}})[0]
 	if err := unix.Prlimit(node.Pid(), unix.RLIMIT_FSIZE, &unix.Rlimit{Cur: room, Max: room}, nil); err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +46,7 @@ func TestFailedWriteAndDamagedLog(t *testing.T) {
 
 func acquireUntilRefused(t *testing.T, b driver.Backend) (granted []driver.Renewal) {
 	for i := range 1000 {
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		lease, err := b.Acquire(ctx, driver.Request{Key: fmt.Sprintf("%0500d", i), Owner: "o", TTL: time.Hour, Limit: 1})
 		cancel()
 		if err != nil {

@@ -29,9 +29,15 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
+// connect returns a backend whose calls outlast a stall.
 func connect(t *testing.T, nodes ...*servers.DLM) *remotelock.Backend {
 	t.Helper()
-	b, err := remotelock.New(t.Context(), servers.DLMAddrs(nodes), nil)
+	return connectWith(t, &remotelock.Options{Timeout: 30 * time.Second}, nodes)
+}
+
+func connectWith(t *testing.T, opts *remotelock.Options, nodes []*servers.DLM) *remotelock.Backend {
+	t.Helper()
+	b, err := remotelock.New(t.Context(), servers.DLMAddrs(nodes), opts)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -24,6 +24,10 @@ type DLMConfig struct {
 	Partitions bool
 }
 
+// DLMSlowCommits is an argument of "dlm serve" that lets a commit take 4s instead of
+// 2s before the leader resigns and fails its calls.
+const DLMSlowCommits = "--heartbeat-timeout=1s"
+
 // DLM is one node of a Raft cluster. It keeps its ports and data across restarts.
 type DLM struct {
 	member

@@ -295,6 +295,19 @@ func TestProxyReset(t *testing.T) {
 	c.expect("b")
 }
 
+// wantNewConnReset allows for the reset arriving before the dial has returned.
+func wantNewConnReset(t *testing.T, p *servers.Proxy) {
+	t.Helper()
+	c, err := new(net.Dialer).DialContext(t.Context(), "tcp", p.Addr())
+	if err == nil {
+		_, err = c.Read(make([]byte, 1))
+		c.Close()
+	}
+	if !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("a new client sees %v", err)
+	}
+}
+
 func TestProxyRefuse(t *testing.T) {
 	t.Parallel()
 	e := startEcho(t)
@@ -307,15 +320,7 @@ func TestProxyRefuse(t *testing.T) {
 		t.Errorf("the client sees %v", err)
 	}
 	for range 3 {
-		var d net.Dialer
-		c, err := d.DialContext(t.Context(), "tcp", p.Addr())
-		if err == nil {
-			_, err = c.Read(make([]byte, 1))
-			c.Close()
-		}
-		if !errors.Is(err, syscall.ECONNRESET) {
-			t.Errorf("a new client sees %v", err)
-		}
+		wantNewConnReset(t, p)
 	}
 	p.Resume()
 	c = dial(t, p.Addr())
@@ -338,9 +343,7 @@ func TestProxyServerFaults(t *testing.T) {
 	if err := c.end(); err != nil && !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("the client sees %v", err)
 	}
-	if err := dial(t, p.Addr()).end(); !errors.Is(err, syscall.ECONNRESET) {
-		t.Errorf("a client of a dead server sees %v", err)
-	}
+	wantNewConnReset(t, p)
 	r.Restart()
 	c = dial(t, p.Addr())
 	c.send("PING\r\n")
@@ -364,8 +367,8 @@ func TestProxyClientReset(t *testing.T) {
 	}
 }
 
+// Not parallel: another test's child would keep the listener open until its exec.
 func TestProxyClose(t *testing.T) {
-	t.Parallel()
 	e := startEcho(t)
 	p := servers.StartProxy(t, e.Addr().String())
 	c := dial(t, p.Addr())

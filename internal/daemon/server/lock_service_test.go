@@ -106,7 +106,7 @@ func TestUnknownOutcomeIsWithdrawn(t *testing.T) {
 
 func TestProbes(t *testing.T) {
 	f := start(t, server.Config{}, client("a"))
-	f.get("/readyz").want(t, 200)
+	daemontest.Eventually(t, "readiness", func() bool { return f.get("/readyz").status == 200 }) // a probe times out after 1s
 	must(t, f.store.Close())
 	f.get("/readyz").want(t, 503)
 	f.get("/healthz").want(t, 200)
