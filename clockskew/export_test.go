@@ -21,6 +21,19 @@ func (c *Checker) SetQuery(ask func(ctx context.Context, address string) Answer)
 	}
 }
 
+// SetServerTimeout shortens the timeout of one server.
+func (c *Checker) SetServerTimeout(server string, timeout time.Duration) {
+	query := c.query
+	c.query = func(ctx context.Context, address string) (answer, error) {
+		if address != server {
+			return query(ctx, address)
+		}
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		return query(ctx, address)
+	}
+}
+
 // Valid is what a response is taken for.
 func Valid(r *ntp.Response, wall, monotonic time.Duration) Answer {
 	a := valid(r, wall, monotonic)

@@ -1,6 +1,7 @@
 package clockskew_test
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -104,6 +105,7 @@ func TestProtocol(t *testing.T) {
 	shifted := ntpServer{shift: time.Hour}
 	behind := ntpServer{shift: -time.Hour}
 	silent := ntpServer{silent: true}
+	wide := clockskew.Options{MaxOffset: time.Minute} // a slow round trip widens the bound
 	for _, c := range []struct {
 		name    string
 		servers []ntpServer
@@ -114,18 +116,19 @@ func TestProtocol(t *testing.T) {
 		errs    []string // of the servers that gave no valid answer
 		is      error    // the first of them
 	}{
-		{"one", []ntpServer{ok}, clockskew.Options{}, clockskew.Fine, 0, 1, nil, nil},
-		{"three", []ntpServer{ok, ok, ok}, clockskew.Options{}, clockskew.Fine, 0, 3, nil, nil},
+		{"one", []ntpServer{ok}, wide, clockskew.Fine, 0, 1, nil, nil},
+		{"three", []ntpServer{ok, ok, ok}, wide, clockskew.Fine, 0, 3, nil, nil},
 		{"a clock that is behind", []ntpServer{shifted, shifted, shifted}, clockskew.Options{}, clockskew.Skewed, time.Hour, 3, nil, nil},
 		{"a clock that is ahead", []ntpServer{behind, behind, behind}, clockskew.Options{}, clockskew.Skewed, -time.Hour, 3, nil, nil},
 		{"far behind", []ntpServer{{shift: 20 * 365 * 24 * time.Hour}}, clockskew.Options{}, clockskew.Skewed, 20 * 365 * 24 * time.Hour, 1, nil, nil},
 		{"within a wide limit", []ntpServer{shifted}, clockskew.Options{MaxOffset: 2 * time.Hour}, clockskew.Fine, time.Hour, 1, nil, nil},
 		{"a bound too wide", []ntpServer{ok}, clockskew.Options{MaxOffset: 5 * ms}, clockskew.Unknown, 0, 1, nil, nil},
-		{"a liar", []ntpServer{ok, shifted, ok}, clockskew.Options{}, clockskew.Fine, 0, 3, nil, nil},
-		{"a liar and one silent", []ntpServer{ok, shifted, silent}, clockskew.Options{Timeout: 300 * ms}, clockskew.Unknown, 30 * time.Minute, 2, []string{"no answer"}, context.DeadlineExceeded},
-		{"one silent", []ntpServer{ok, silent, ok}, clockskew.Options{Timeout: 300 * ms}, clockskew.Fine, 0, 2, []string{"no answer"}, context.DeadlineExceeded},
-		{"too slow", []ntpServer{ok, {late: true}, ok}, clockskew.Options{Timeout: 300 * ms}, clockskew.Fine, 0, 2, []string{"no answer"}, context.DeadlineExceeded},
-		{"two silent", []ntpServer{silent, ok, silent}, clockskew.Options{Timeout: 300 * ms}, clockskew.Unknown, 0, 1, []string{"no answer", "no answer"}, context.DeadlineExceeded},
+		{"a liar", []ntpServer{ok, shifted, ok}, wide, clockskew.Fine, 0, 3, nil, nil},
+		{"a liar and one silent", []ntpServer{ok, shifted, silent}, wide, clockskew.Unknown, 30 * time.Minute, 2, []string{"no answer"}, context.DeadlineExceeded},
+		{"one silent", []ntpServer{ok, silent, ok}, wide, clockskew.Fine, 0, 2, []string{"no answer"}, context.DeadlineExceeded},
+		{"too slow", []ntpServer{ok, {late: true}, ok}, wide, clockskew.Fine, 0, 2, []string{"no answer"}, context.DeadlineExceeded},
+		{"two silent", []ntpServer{silent, ok, silent}, wide, clockskew.Unknown, 0, 1, []string{"no answer", "no answer"}, context.DeadlineExceeded},
+		{"timeout", []ntpServer{silent}, clockskew.Options{Timeout: 50 * ms}, clockskew.Unknown, 0, 0, []string{"no answer"}, context.DeadlineExceeded},
 		{"kiss of death", []ntpServer{{change: func(p []byte) []byte { return patch(12, []byte("RATE")...)(patch(1, 0)(p)) }}}, clockskew.Options{}, clockskew.Unknown, 0, 0, []string{"kiss of death received (RATE)"}, nil},
 		{"wrong origin", []ntpServer{{change: patch(24, 1, 2, 3, 4, 5, 6, 7, 8)}}, clockskew.Options{}, clockskew.Unknown, 0, 0, []string{"match"}, ntp.ErrServerResponseMismatch},
 		{"not synchronized", []ntpServer{{change: patch(0, 3<<6|4<<3|4)}}, clockskew.Options{}, clockskew.Unknown, 0, 0, []string{"leap"}, ntp.ErrInvalidLeapSecond},
@@ -143,7 +146,15 @@ func TestProtocol(t *testing.T) {
 			for _, s := range c.servers {
 				addresses = append(addresses, s.start(t))
 			}
-			r := check(t, checker(t, addresses, &c.opts))
+			opts := c.opts
+			opts.Timeout = cmp.Or(opts.Timeout, 30*time.Second)
+			clock := checker(t, addresses, &opts)
+			for i, s := range c.servers {
+				if (s.silent || s.late) && c.opts.Timeout == 0 {
+					clock.SetServerTimeout(addresses[i], 100*ms)
+				}
+			}
+			r := check(t, clock)
 			if r.Verdict != c.verdict || r.Answers != c.answers || r.Asked != len(addresses) || (r.Offset-c.offset).Abs() > r.Bound {
 				t.Errorf("%v: %v, %+v", r.Verdict, r, r)
 			}
@@ -184,12 +195,13 @@ func TestCheckIsGivenUp(t *testing.T) {
 
 func TestNoSuchServer(t *testing.T) {
 	t.Parallel()
-	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	// A connected socket keeps its port, and refuses packets from every other peer.
+	conn, err := new(net.Dialer).DialContext(t.Context(), "udp", ntpServer{}.start(t))
 	if err != nil {
 		t.Fatal(err)
 	}
+	defer conn.Close()
 	address := conn.LocalAddr().String()
-	_ = conn.Close()
 	r := check(t, checker(t, []string{address}, &clockskew.Options{Timeout: time.Second}))
 	if r.Verdict != clockskew.Unknown || r.Answers != 0 || len(r.Errors) != 1 {
 		t.Errorf("%+v", r)

@@ -36,6 +36,10 @@ func query(ctx context.Context, address string) (answer, error) {
 		stop()
 	}
 	if err != nil {
+		// A dial can see the deadline before the context's timer has fired.
+		if deadline, ok := ctx.Deadline(); ok && !end.Before(deadline) {
+			<-ctx.Done()
+		}
 		if ctx.Err() != nil {
 			err = fmt.Errorf("no answer: %w", ctx.Err())
 		}
