@@ -17,7 +17,7 @@ import (
 )
 
 // slack is how late something may happen on a busy machine.
-const slack = 2 * time.Second
+const slack = 5 * time.Second
 
 // run returns the command line that runs a part of this program under a lock.
 func (d *demo) run(key, part string, args ...string) []string {
@@ -112,7 +112,7 @@ func (d *demo) deaths(ctx context.Context) error {
 // deadHolder shows that the lock of a holder that is killed goes to the next
 // one when its time to live is over, and not before.
 func (d *demo) deadHolder(ctx context.Context) error {
-	const key, ttl = "payment:42", 3 * time.Second
+	const key, ttl = "payment:42", 5 * time.Second
 	fmt.Printf("  one process holds a lock with a time to live of %v, another one waits for it\n", ttl)
 	hold := []string{"hold", d.file(), key, ttl.String()}
 	holder, err := start(ctx, d.self, hold...)

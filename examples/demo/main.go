@@ -128,7 +128,7 @@ func (d *demo) show(ctx context.Context) (err error) {
 // build builds the flash sale, and the dlm command without the stores that the
 // demo does not use.
 func (d *demo) build(ctx context.Context) error {
-	cmd := procs.Command(ctx, "go", "build", "-buildvcs=false",
+	cmd := procs.Command(ctx, "go", "build", "-buildvcs=false", "-ldflags=-s -w",
 		"-tags=no_consul,no_etcd,no_postgres,no_redis,no_remote,no_serve,no_zk",
 		"-o", d.programs+string(filepath.Separator),
 		"github.com/go-dlm/dlm/cmd/dlm", "github.com/go-dlm/dlm/examples/flashsale")

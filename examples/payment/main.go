@@ -41,7 +41,7 @@ import (
 
 const (
 	// ttl is how long the second process waits for a first one that has stopped.
-	ttl = 3 * time.Second
+	ttl = 5 * time.Second
 	// patience bounds what is left to do when the context has ended.
 	patience = 5 * time.Second
 	// worker is the argument that makes the program one of its processes.

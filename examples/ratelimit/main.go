@@ -160,7 +160,7 @@ func (a *api) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	for most := a.most.Load(); n > most && !a.most.CompareAndSwap(most, n); {
 		most = a.most.Load()
 	}
-	_ = wait(r.Context(), 2*time.Millisecond) // the work
+	_ = wait(r.Context(), 20*time.Millisecond) // the work
 	a.served.Add(1)
 }
 

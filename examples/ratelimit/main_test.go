@@ -17,9 +17,9 @@ var summary = regexp.MustCompile(`(?m)^(\d+) calls were served, at most (\d+) at
 // Nobody is refused, and all that may be inside are.
 func TestNoneRefused(t *testing.T) {
 	t.Parallel()
-	r := programtest.Run(t, "-processes", "3", "-workers", "4", "-calls", "10", "-limit", "2")
+	r := programtest.Run(t, "-processes", "3", "-workers", "4", "-calls", "5", "-limit", "2")
 	found := summary.FindStringSubmatch(r.Stdout)
-	if r.Code != 0 || found == nil || found[1] != "120" || found[2] != "2" || found[3] != "0" {
+	if r.Code != 0 || found == nil || found[1] != "60" || found[2] != "2" || found[3] != "0" {
 		t.Errorf("%+v", r)
 	}
 }

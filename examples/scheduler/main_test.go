@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -31,6 +32,7 @@ func TestEveryTickOnce(t *testing.T) {
 		if r.Code != 0 || len(lines) != ticks || !strings.HasSuffix(r.Stdout, "each of 6 ticks was run once\n") {
 			t.Fatalf("%+v", r)
 		}
+		slices.SortFunc(lines, slices.Compare) // a process prints after it has released the lock
 		for i, line := range lines {
 			token, err := strconv.ParseInt(line[3], 10, 64)
 			if err != nil {

@@ -42,9 +42,10 @@ func TestPayment(t *testing.T) {
 			stderr: "payment: the payment was charged 2 times\n",
 		},
 	} {
-		// One after the other, as both create the same tables.
+		s.MustDo("postgres", "CREATE DATABASE "+c.name) // both create the same tables
 		t.Run(c.name, func(t *testing.T) {
-			cmd := exec.CommandContext(t.Context(), program, append([]string{"-postgres", s.URL("postgres")}, c.args...)...)
+			t.Parallel()
+			cmd := exec.CommandContext(t.Context(), program, append([]string{"-postgres", s.URL(c.name)}, c.args...)...)
 			var stdout, stderr bytes.Buffer
 			cmd.Stdout, cmd.Stderr = &stdout, &stderr
 			err := cmd.Run()

@@ -62,7 +62,7 @@ func TestAllSucceed(t *testing.T) {
 func TestOneFails(t *testing.T) {
 	t.Parallel()
 	g, ctx := procs.NewGroup(t.Context())
-	for _, role := range []string{"wait", "fail", "wait"} {
+	for _, role := range []string{"wait", "wait", "fail"} { // nothing can start after the failure
 		start(t, g, self(ctx, t, role))
 	}
 	err := g.Wait()

@@ -130,7 +130,7 @@ func (p *Running) Signal(t testing.TB, sig os.Signal) int {
 		t.Fatal(err)
 	}
 	// The output ends when nobody is left that could write to it.
-	if err := p.output.SetReadDeadline(time.Now().Add(10 * time.Second)); err != nil {
+	if err := p.output.SetReadDeadline(time.Now().Add(timeout)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := io.Copy(&p.seen, p.output); err != nil {
