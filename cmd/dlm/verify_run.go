@@ -10,6 +10,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/internal/storeurl"
 	"github.com/go-dlm/dlm/internal/verify"
 )
 
@@ -28,7 +29,10 @@ func (a *app) runWorkload(ctx context.Context, o *verifyOptions) (verify.History
 	load, stop := context.WithTimeout(ctx, o.duration)
 	defer stop()
 	finished := make(chan verify.History, 1)
-	context.AfterFunc(load, func() { finished <- run.Finish(finishCtx) })
+	context.AfterFunc(load, func() {
+		run.AwaitHandover(ctx)
+		finished <- run.Finish(finishCtx)
+	})
 
 	m := newMessenger(a, o.quiet)
 	defer m.close()
@@ -58,7 +62,11 @@ func (a *app) startWorkload(ctx context.Context, cfg verify.Config) (*verify.Run
 	if err != nil {
 		return nil, nil, err
 	}
-	store, err := a.parseStore(url, source)
+	var store *dlmurl.Store
+	cfg.Files = storeurl.RecordFiles(func() { store, err = a.parseStore(url, source) })
+	if err == nil && store.NegotiatesTLS {
+		err = checkPostgresFiles(url)
+	}
 	if err != nil {
 		return nil, nil, err
 	}

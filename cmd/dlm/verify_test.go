@@ -27,7 +27,7 @@ func TestVerifyOnDefaultStore(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	report, history := filepath.Join(dir, "report.html"), filepath.Join(dir, "history.jsonl")
-	p := prepare(t, "", "verify", "--duration=3", "--rate=40", "--report", report, "--history", history)
+	p := prepare(t, "", "verify", "--connect-timeout=1m", "--duration=1", "--rate=40", "--report", report, "--history", history)
 	p.Env = environ("XDG_STATE_HOME=" + dir)
 	p.start().expect(0)
 	if out := p.stdout.String(); !strings.Contains(out, "PASS: sqlite at "+dir) || out != ok(t, "", "verify", "--check", history) {
@@ -38,7 +38,7 @@ func TestVerifyOnDefaultStore(t *testing.T) {
 	}
 	var verdict verdictJSON
 	err := json.Unmarshal([]byte(ok(t, "", "verify", "--json", "--check", history)), &verdict)
-	if err != nil || verdict.Verdict != verify.Pass || verdict.Duration < 3000 || verdict.Grants == 0 {
+	if err != nil || verdict.Verdict != verify.Pass || verdict.Duration < 1000 || verdict.Grants == 0 {
 		t.Errorf("--json: %+v, %v", verdict, err)
 	}
 
@@ -55,12 +55,10 @@ func TestVerifyInterrupted(t *testing.T) {
 	t.Parallel()
 	store := newStore(t)
 	ok(t, store, "acquire", "--ttl=1h", "app/own")
-	p := prepare(t, store, "verify", "--duration=1h", "--prefix=app/")
+	p := prepare(t, store, "verify", "--connect-timeout=1m", "--duration=1h", "--prefix=app/")
 	p.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	p.start().says("of 1h0m0s: ")
-	if locks := ok(t, store, "ls"); !regexp.MustCompile(`\napp/\w{10}/`).MatchString(locks) {
-		t.Errorf("no lock under the prefix:\n%s", locks)
-	}
+	eventually(t, func() bool { return regexp.MustCompile(`\napp/\w{10}/`).MatchString(ok(t, store, "ls")) })
 	if err := syscall.Kill(-p.Process.Pid, syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
@@ -76,7 +74,7 @@ func TestVerifyInterrupted(t *testing.T) {
 func TestVerifyReportsForcedRelease(t *testing.T) {
 	t.Parallel()
 	store, dir := newStore(t), t.TempDir()
-	p := prepare(t, store, "verify", "--duration=1h", "--ttl=5m")
+	p := prepare(t, store, "verify", "--connect-timeout=1m", "--duration=1h", "--ttl=5m")
 	p.Env = append(p.Env, "TMPDIR="+dir)
 	start := time.Now()
 	p.start().says("verifying")

@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
-	"io"
-	"os"
 	"strings"
 	"unicode/utf16"
 
@@ -74,12 +72,7 @@ const maxSecretFile = 64 << 10
 // ReadSecret reads a file that holds one line. It ignores surrounding
 // whitespace and a byte order mark, and decodes UTF-16 as PowerShell writes it.
 func ReadSecret(path string) (string, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return "", err
-	}
-	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(f, maxSecretFile+1))
+	data, err := readFile(path, maxSecretFile+1)
 	if err != nil {
 		return "", err
 	}

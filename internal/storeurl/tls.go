@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 )
@@ -43,7 +44,7 @@ func (u *URL) TLS(secure bool, secureScheme string, env TLSEnv) *tls.Config {
 		}
 	}
 	if cert != "" {
-		pair, err := tls.LoadX509KeyPair(cert, key)
+		pair, err := loadKeyPair(cert, key)
 		if err != nil {
 			u.failFile(certSource+" or "+keySource, err)
 		}
@@ -63,9 +64,21 @@ func (u *URL) setting(param string, variables ...string) (value, source string) 
 	return value, "parameter " + param
 }
 
+func loadKeyPair(certPath, keyPath string) (tls.Certificate, error) {
+	cert, err := readFile(certPath, math.MaxInt64)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	key, err := readFile(keyPath, math.MaxInt64)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	return tls.X509KeyPair(cert, key)
+}
+
 // loadCAs reads a PEM file, or all PEM files in a directory.
 func loadCAs(path string, withSystem bool) (*x509.CertPool, error) {
-	pem, err := os.ReadFile(path)
+	pem, err := readFile(path, math.MaxInt64)
 	if err != nil {
 		entries, dirErr := os.ReadDir(path)
 		if dirErr != nil {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/internal/storeurl"
 )
 
 const (
@@ -21,6 +22,7 @@ const (
 type assignment struct {
 	Header Header
 	Target Target
+	Files  storeurl.Files
 	Starts int           // how often this client has been started
 	Origin time.Duration // the machine's clock at the start of the run
 }

@@ -7,6 +7,8 @@ import (
 	"os/exec"
 	"strings"
 	"time"
+
+	"github.com/go-dlm/dlm/internal/storeurl"
 )
 
 // Defaults of [Config].
@@ -28,6 +30,8 @@ type Config struct {
 	Store string
 	// URL returns a client's store URL, which is sent to it through a pipe.
 	URL func(client int) string
+	// Files replaces the files that the URLs name. It is sent through the same pipe.
+	Files storeurl.Files
 	// Command returns a command that becomes the client process without forking,
 	// and calls [ServeIfClient]. The default is the running program.
 	Command func(client int) *exec.Cmd

@@ -24,7 +24,7 @@ type member struct {
 }
 
 func (r *Run) spawn(index, starts int) error {
-	job := assignment{Header: r.header, Target: Target{Index: index, TTL: r.header.TTL}, Starts: starts, Origin: r.origin}
+	job := assignment{Header: r.header, Target: Target{Index: index, TTL: r.header.TTL}, Files: r.cfg.Files, Starts: starts, Origin: r.origin}
 	if r.cfg.URL != nil {
 		job.Target.URL = r.cfg.URL(index)
 	}

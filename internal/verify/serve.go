@@ -10,6 +10,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/go-dlm/dlm/internal/storeurl"
 )
 
 // clientEnv marks a client process.
@@ -39,6 +41,7 @@ func servePipes(in io.Reader, out io.Writer, open Opener) error {
 	if err := link.in.Decode(&a.assignment); err != nil {
 		return fmt.Errorf("%s is set, but standard input has no assignment: %w", clientEnv, err)
 	}
+	storeurl.ReplayFiles(a.Files)
 	a.now = func() time.Duration { return machineClock() - a.Origin }
 	signaled, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
 	defer stop()
