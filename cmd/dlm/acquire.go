@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 )
 
 func init() {
@@ -63,7 +64,7 @@ func (r *request) acquireHandle(ctx context.Context, asJSON bool) error {
 	if err := r.acquire(ctx); err != nil {
 		return err
 	}
-	defer closeManager(r.manager, closePatience)
+	defer closeManager(r.manager, timeouts.Close)
 	h, err := r.manager.Detach(ctx, r.lock)
 	if err != nil {
 		return storeError(ctx, r.store, err)

@@ -12,6 +12,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/go-dlm/dlm/clockskew"
 )
 
 // Main is the command. Its fields are what it uses of its surroundings, except
@@ -20,6 +22,8 @@ import (
 type Main struct {
 	Out, Err  io.Writer
 	LookupEnv func(name string) (string, bool)
+
+	clockOptions *clockskew.Options // of doctor --ntp; nil except in tests
 }
 
 // NewMain returns the command as the shell sees it.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 	"github.com/go-dlm/dlm/dlmurl"
 )
 
@@ -15,8 +16,6 @@ const (
 	failoverAllowance     = 20 * time.Second
 	minConnectTimeout     = time.Millisecond
 	maxConnectTimeout     = 24 * time.Hour
-	// closePatience bounds closing a manager.
-	closePatience = time.Second
 )
 
 // closeManager closes a manager and releases its locks. It returns after the
@@ -52,7 +51,7 @@ func (a *app) withManagerOn(ctx context.Context, store *dlmurl.Store, fn func(co
 		if err != nil {
 			return classify(err)
 		}
-		defer closeManager(m, closePatience)
+		defer closeManager(m, timeouts.Close)
 		return storeError(ctx, store, fn(ctx, m))
 	})
 }

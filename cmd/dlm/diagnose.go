@@ -13,14 +13,11 @@ import (
 	"strings"
 	"sync"
 	"syscall"
-	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 	"github.com/go-dlm/dlm/dlmurl"
 )
-
-// probeTimeout bounds the search for the cause of a failure.
-const probeTimeout = 500 * time.Millisecond
 
 // libraryPrefix matches the parts of an error chain that only name a Go package
 // or an error class.
@@ -64,7 +61,7 @@ func explain(ctx context.Context, store *dlmurl.Store, err error) string {
 
 // probeAll returns one cause for each address that cannot be connected to.
 func probeAll(ctx context.Context, store *dlmurl.Store) []string {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, timeouts.Probe)
 	defer cancel()
 	causes := make([]string, len(store.Addrs))
 	var wg sync.WaitGroup

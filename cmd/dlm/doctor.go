@@ -49,7 +49,7 @@ Locks depend on that clock only if Redis or PostgreSQL runs on this machine.`,
 			var clock *clockskew.Checker
 			if cmd.Flags().Changed("ntp") {
 				var err error
-				if clock, err = clockskew.New(servers, nil); err != nil {
+				if clock, err = clockskew.New(servers, a.clockOptions); err != nil {
 					return usageError("--ntp: %w", err)
 				}
 			}
@@ -92,6 +92,11 @@ func (a *app) checkStore(ctx context.Context, store *dlmurl.Store, m *dlm.Manage
 		}}
 	case err != nil:
 		return nil, err
+	}
+	for i, f := range findings {
+		if f.Check == "connection" && f.Server == "" && !timedOut {
+			findings[i].Server = strings.Join(store.Addrs, ",") // the client's own timeout came first
+		}
 	}
 	return append(findings, store.Notes...), nil
 }

@@ -4,6 +4,7 @@ import (
 	wire "encoding/binary"
 	"encoding/json"
 	"net"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -48,7 +49,7 @@ func ntpServer(t *testing.T, shift time.Duration) string {
 
 func TestDoctorClock(t *testing.T) {
 	t.Parallel()
-	right, wrong := ntpServer(t, 0), ntpServer(t, time.Hour)
+	right, wrong := ntpServer(t, 0), ntpServer(t, time.Hour+40*time.Second)
 	// A connected socket refuses packets from every other peer.
 	conn, err := new(net.Dialer).DialContext(t.Context(), "udp", right)
 	if err != nil {
@@ -60,7 +61,7 @@ func TestDoctorClock(t *testing.T) {
 		name   string
 		args   []string
 		code   int
-		output []string // of each line
+		output []string // a pattern for the start of each line
 		errors string
 	}{
 		{"not asked", nil, 0, nil, "no settings to check"},
@@ -69,7 +70,7 @@ func TestDoctorClock(t *testing.T) {
 			"skewed",
 			[]string{"--ntp", wrong},
 			0,
-			[]string{"warning  local clock  -  skewed: 1h0m0s behind, give or take ", "    fix: run a time service"},
+			[]string{"warning  local clock  -  skewed: 1h0m[0-9.]+s behind, give or take ", "    fix: run a time service"},
 			"",
 		},
 		{"skewed, strict", []string{"--ntp", wrong, "--strict"}, 78, []string{"warning  local clock  -  skewed: ", "    fix: "}, "1 warnings"},
@@ -77,7 +78,7 @@ func TestDoctorClock(t *testing.T) {
 			"a liar",
 			[]string{"--ntp", right + "," + wrong, "--ntp", nobody},
 			0,
-			[]string{"unknown  local clock  -" + strings.Repeat(" ", len(nobody)+1) + "unknown: 30m0s behind", "unknown  ntp          " + nobody + "  no valid response: "},
+			[]string{"unknown  local clock  -" + strings.Repeat(" ", len(nobody)+1) + "unknown: 30m[0-9.]+s behind", "unknown  ntp          " + nobody + "  no valid response: "},
 			"",
 		},
 		{"empty", []string{"--ntp", ""}, 64, nil, "--ntp"},
@@ -92,7 +93,7 @@ func TestDoctorClock(t *testing.T) {
 			}
 			ok := code == c.code && len(lines) == len(c.output) && strings.Contains(msg, c.errors)
 			for i := range min(len(lines), len(c.output)) {
-				ok = ok && strings.HasPrefix(lines[i], c.output[i])
+				ok = ok && regexp.MustCompile("^"+c.output[i]).MatchString(lines[i])
 			}
 			if !ok {
 				t.Errorf("exit code %d, output\n%s, message %s", code, out, msg)

@@ -27,7 +27,7 @@ func TestFlockHabits(t *testing.T) {
 		"run -x -n read echo":                     {75, "", "held by tester/"},
 		"run -w 0 -E 3 read echo":                 {3, "", "held by"},
 		"run --nonblock -q -E 0 read echo":        {0, "", ""},
-		"run read --timeout 2.5 echo":             {75, "", "after waiting 2.5s"},
+		"run read --timeout 4.5 echo":             {75, "", "after waiting 4.5s"},
 		"run -q -E 0 --backend sqlite:/// k echo": {69, "", "cannot use"},
 	} {
 		p := prepare(t, store, strings.Fields(line)...)

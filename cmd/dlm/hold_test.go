@@ -50,11 +50,11 @@ func TestMinHoldSkipsLateClaim(t *testing.T) {
 func TestMaxHold(t *testing.T) {
 	t.Parallel()
 	store, began := newStore(t), time.Now()
-	h := holdTree(t, store, "k", []string{"--max-hold", "5", "--grace", "3"}, everybody, family...)
+	h := holdTree(t, store, "k", []string{"--max-hold", "10", "--grace", "3"}, everybody, family...)
 	h.says("--max-hold")
 	h.tree.Gone()
 	h.expect(124)
-	if took := time.Since(began); took < 6*time.Second {
+	if took := time.Since(began); took < 11*time.Second {
 		t.Errorf("killed after %v, before --max-hold and the grace period", took)
 	}
 	startDLM(t, store, "run", "-n", "--max-hold", "1h", "k", "true").expect(0)

@@ -479,8 +479,8 @@ func TestEnvironmentStandsForFlags(t *testing.T) {
 		args []string
 		want string
 	}{
-		{"DLM_WAIT=2s", nil, "after waiting 2s"},
-		{"DLM_WAIT=1h", []string{"--wait", "2s"}, "after waiting 2s"},
+		{"DLM_WAIT=4s", nil, "after waiting 4s"},
+		{"DLM_WAIT=1h", []string{"--wait", "4s"}, "after waiting 4s"},
 		{"DLM_WAIT=1h", []string{"--no-wait"}, "held by"},
 		{"DLM_WAIT=bogus", []string{"--no-wait"}, "held by"},
 	} {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 )
 
 // storeTimeout bounds a release or an unscheduled renewal.
@@ -59,7 +60,7 @@ func (j *job) run(ctx context.Context) error {
 		return beforeStart(err)
 	}
 	err := j.supervise(ctx)
-	closeManager(j.manager, closePatience)
+	closeManager(j.manager, timeouts.Close)
 	if j.tellTTY {
 		j.flush()
 		dieOfInterrupt()

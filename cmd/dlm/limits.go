@@ -5,15 +5,12 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 )
 
 const (
 	maxGrace = 10 * time.Second
 	maxLead  = 2 * time.Second
-	// shortNotice is the time between the SIGTERM and the SIGKILL of a command
-	// whose lock was taken away. Somebody else may hold it already, so it is
-	// just enough to remove a temporary file.
-	shortNotice = 250 * time.Millisecond
 )
 
 // limits say how long before a lock's deadline its command is stopped.
@@ -52,13 +49,13 @@ func (l limits) schedule(lock *dlm.Lock) supervise.Schedule {
 // lost is when to stop the command of a lock that was lost.
 func (l limits) lost(reason dlm.LostReason) supervise.Schedule {
 	now := supervise.Now()
-	s := supervise.Schedule{Term: now, Kill: now.Add(min(shortNotice, l.notice()))}
+	s := supervise.Schedule{Term: now, Kill: now.Add(min(timeouts.ShortNotice, l.notice()))}
 	switch reason {
 	case dlm.ReasonGone, dlm.ReasonTaken, dlm.ReasonSession:
 	default:
 		// The deadline has passed, and with it all notice.
 		s.Kill = now
 	}
-	s.Hard = s.Kill.Add(shortNotice)
+	s.Hard = s.Kill.Add(timeouts.ShortNotice)
 	return s
 }

@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-dlm/dlm/clockskew"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/proctest"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
 	"github.com/go-dlm/dlm/internal/longtest"
@@ -38,9 +39,9 @@ func testMain(m *testing.M) int {
 	defer os.RemoveAll(dir)
 	binary = filepath.Join(dir, "dlm")
 	proctest.Program = filepath.Join(dir, "playtest")
-	args := []string{"build", "-buildvcs=false", "-ldflags=-s -w -X main.buildVersion=v9.8.7", "-o", dir}
+	args := []string{"build", "-buildvcs=false", "-ldflags=-X main.buildVersion=v9.8.7 " + longtest.CommandLinkFlags(), "-o", dir}
 	if raceEnabled {
-		args = append(args, "-race", "-gcflags=modernc.org/sqlite/lib=-race=false")
+		args = append(args, "-race", "-gcflags=modernc.org/sqlite/lib=-race=false", "-gcflags=github.com/go-zookeeper/zk=-race=false")
 	}
 	if out, err := exec.Command("go", append(args, ".", "./internal/proctest/playtest")...).CombinedOutput(); err != nil {
 		fmt.Fprintf(os.Stderr, "go build: %v\n%s", err, out)
@@ -180,6 +181,7 @@ func call(ctx context.Context, env map[string]string, args ...string) (code int,
 		v, ok := env[name]
 		return v, ok
 	}}
+	m.clockOptions = &clockskew.Options{MaxOffset: time.Minute} // a slow round trip widens the error bound
 	code = m.Run(ctx, args)
 	return code, out.String(), err.String()
 }
@@ -263,7 +265,7 @@ func (h *holder) let() {
 // eventually waits for a condition of which no event tells.
 func eventually(t testing.TB, condition func() bool) {
 	t.Helper()
-	for began := time.Now(); !condition(); time.Sleep(time.Millisecond) {
+	for began := time.Now(); !condition(); time.Sleep(10 * time.Millisecond) {
 		if time.Since(began) > time.Minute {
 			t.Fatal("waited for a minute")
 		}

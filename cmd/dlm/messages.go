@@ -8,13 +8,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 )
 
-const (
-	clearLine = "\r\x1b[K"
-	// flushTimeout bounds the wait for a standard error that nobody reads.
-	flushTimeout = time.Second
-)
+const clearLine = "\r\x1b[K"
 
 // messenger writes to standard error from its own goroutine, so that a slow
 // reader delays neither renewals nor the command. It drops what does not fit
@@ -111,7 +108,7 @@ func (m *messenger) flush() {
 	m.enqueue(func() { close(flushed) })
 	select {
 	case <-flushed:
-	case <-time.After(flushTimeout):
+	case <-time.After(timeouts.Flush):
 	}
 }
 

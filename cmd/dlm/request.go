@@ -12,13 +12,8 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 	"github.com/go-dlm/dlm/dlmurl"
-)
-
-// These bound the time from a signal during the wait to the exit, to under 1s.
-const (
-	withdrawTimeout = 550 * time.Millisecond
-	leaveTimeout    = 150 * time.Millisecond
 )
 
 // request acquires one lock for dlm run or dlm acquire.
@@ -91,7 +86,7 @@ func (r *request) acquire(parent context.Context) error {
 	r.clearStatus()
 	if err == nil {
 		if takeErr != nil && r.manager != nil {
-			closeManager(r.manager, closePatience)
+			closeManager(r.manager, timeouts.Close)
 		}
 		if errors.Is(takeErr, dlm.ErrIndeterminate) {
 			r.warnOfLeftover()
@@ -99,7 +94,7 @@ func (r *request) acquire(parent context.Context) error {
 		return r.failure(ctx, takeErr)
 	}
 	cancel()
-	deadline := time.Now().Add(withdrawTimeout)
+	deadline := time.Now().Add(timeouts.Withdraw)
 	if timeout, ok := errors.AsType[noResponseError](err); ok {
 		_, _, lastErr := r.trace.snapshot()
 		err = exitWith(exitStore, "%s", timeout.describe(parent, r.store, lastErr))
@@ -107,7 +102,7 @@ func (r *request) acquire(parent context.Context) error {
 	select {
 	case <-done:
 		if r.manager != nil {
-			closeManager(r.manager, leaveTimeout) // releases a lock that was granted meanwhile
+			closeManager(r.manager, timeouts.Leave) // releases a lock that was granted meanwhile
 		}
 		if !errors.Is(takeErr, dlm.ErrIndeterminate) {
 			return err

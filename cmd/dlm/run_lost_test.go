@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 )
 
 // everybody is the largest tree, of which nobody listens to SIGTERM.
@@ -49,7 +50,7 @@ func TestLostIsTold(t *testing.T) {
 	t.Parallel()
 	store := newStore(t)
 	mark := filepath.Join(t.TempDir(), "cleaned")
-	p := startDLM(t, store, "run", "--ttl", "9s", "k", "--", "sh", "-c",
+	p := startDLM(t, store, "run", "--ttl", "12s", "k", "--", "sh", "-c",
 		fmt.Sprintf(`trap ': >%s; exit 0' TERM; echo ready >&2; sleep 1000 & wait`, mark))
 	p.says("ready")
 	forceRelease(t, store, "k")
@@ -86,7 +87,7 @@ func TestGrace(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "locks.db")
 	mark := filepath.Join(t.TempDir(), "cleaned")
-	p := startDLM(t, "sqlite://"+path, "run", "--ttl", "9s", "--grace", "4s", "k", "--", "sh", "-c",
+	p := startDLM(t, "sqlite://"+path, "run", "--ttl", "12s", "--grace", "5s", "k", "--", "sh", "-c",
 		fmt.Sprintf(`trap 'sleep 0.5; : >%s; exit 0' TERM; echo ready >&2; sleep 1000 & wait`, mark))
 	p.says("ready")
 	release := lockStore(t, path)
@@ -153,7 +154,7 @@ func TestSupervisorKilled(t *testing.T) {
 func TestStopped(t *testing.T) {
 	t.Parallel()
 	store := newStore(t)
-	h := holdTree(t, store, "k", []string{"--ttl", "9s"}, everybody, family...)
+	h := holdTree(t, store, "k", []string{"--ttl", "12s"}, everybody, family...)
 	next := queue(t, store, "k")
 	// A process that is stopped in the middle of a write would block the file.
 	release := lockStore(t, strings.TrimPrefix(store, "sqlite://"))
@@ -179,7 +180,10 @@ func TestSupervisorStopped(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "locks.db")
 	store := "sqlite://" + path
-	h := holdTree(t, store, "k", []string{"--ttl", "9s"}, everybody, family...)
+	h := holdTree(t, store, "k", []string{"--ttl", "9s"}, everybody, "ignore", "child", "orphan", "daemon", "ready", "usr1", "ready", "stay")
+	// dlm forwards a signal only after the supervisor has reported the start.
+	h.signal(syscall.SIGUSR1)
+	h.tree.Await("command")
 	next := queue(t, store, "k")
 	if err := syscall.Kill(h.tree.Parent, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
@@ -229,7 +233,7 @@ func TestLimits(t *testing.T) {
 	// After a loss that is certain there is a short notice, after the deadline
 	// none.
 	l := newLimits(30*time.Second, 0)
-	if s := l.lost("taken"); s.Kill.Sub(s.Term) != shortNotice {
+	if s := l.lost("taken"); s.Kill.Sub(s.Term) != timeouts.ShortNotice {
 		t.Errorf("taken: %v between the signals", s.Kill.Sub(s.Term))
 	}
 	if s := l.lost("expired"); s.Kill != s.Term || s.Kill.Sub(supervise.Now()) > 0 {

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/cmd/dlm/internal/proctest"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 // CLI5: the exit code is the command's own.
@@ -81,15 +82,17 @@ func TestRunNotAcquired(t *testing.T) {
 	t.Parallel()
 	store := newStore(t)
 	h := hold(t, store, "k")
-	for _, flags := range [][]string{{"--no-wait"}, {"--wait", "2s"}} {
+	for _, flags := range [][]string{{"--no-wait"}, {"--wait", "4s"}} {
 		mark := filepath.Join(t.TempDir(), "started")
 		began := time.Now()
 		args := append(append([]string{"run", "--quiet"}, flags...), "k", "--", "touch", mark)
 		code, _, msg := runDLM(t, store, args...)
-		if code != 75 || !isMessage(msg, "held by") || strings.Count(msg, "\n") != 1 {
+		// dlm adds a warning if the withdrawal takes over 500ms.
+		warnings := longtest.Pick(strings.Count(msg, "may still grant the request"), 0)
+		if code != 75 || !isMessage(msg, "held by") || strings.Count(msg, "\n") != 1+warnings {
 			t.Errorf("%v: exit code %d, want 75: %s", flags, code, msg)
 		}
-		if flags[0] == "--wait" && time.Since(began) < 2*time.Second {
+		if flags[0] == "--wait" && time.Since(began) < 4*time.Second {
 			t.Errorf("did not wait")
 		}
 		if _, err := os.Stat(mark); err == nil {

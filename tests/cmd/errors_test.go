@@ -54,14 +54,17 @@ func TestSilentServer(t *testing.T) {
 		t.Run(form, func(t *testing.T) {
 			t.Parallel()
 			s := store{url: strings.Replace(form, "*", addr, 1)}
-			s.fails(t, 69, addr+" timed out after 200ms", "run", "--connect-timeout=0.2", "k", "true")
-			s.fails(t, 69, addr, "ls", "--connect-timeout=0.2")
-			if strings.Contains(form, "@") {
-				return // authentication fails before doctor can check anything
+			run, ls := s.start(t, "run", "--connect-timeout=0.2", "k", "true"), s.start(t, "ls", "--connect-timeout=0.2")
+			if !strings.Contains(form, "@") { // authentication fails before doctor can check anything
+				// The timeout must outlast opening the client, or the exit code is 69.
+				if out := s.run(t, 78, "doctor", "--connect-timeout=4"); !strings.Contains(out, addr) {
+					t.Errorf("doctor says %s", out)
+				}
 			}
-			if out := s.run(t, 78, "doctor", "--connect-timeout=0.2"); !strings.Contains(out, addr) {
-				t.Errorf("doctor says %s", out)
-			}
+			run.says(addr + " timed out after 200ms")
+			run.expect(69)
+			ls.says(addr)
+			ls.expect(69)
 		})
 	}
 }

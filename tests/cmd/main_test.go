@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -31,7 +32,7 @@ func testMain(m *testing.M) int {
 	}
 	defer os.RemoveAll(dir)
 	binary = filepath.Join(dir, "dlm")
-	build := exec.Command("go", "build", "-buildvcs=false", "-ldflags=-s -w", "-o", binary, ".")
+	build := exec.Command("go", "build", "-buildvcs=false", "-ldflags="+longtest.CommandLinkFlags(), "-o", binary, ".")
 	build.Dir = filepath.Join("..", "..", "cmd", "dlm")
 	if out, err := build.CombinedOutput(); err != nil {
 		fmt.Fprintf(os.Stderr, "go build: %v\n%s", err, out)
@@ -53,6 +54,14 @@ type store struct {
 
 // patient keeps a busy machine from looking like a dead store.
 const patient = "--connect-timeout=30s"
+
+// patientURL does the same for the nodes of a Redis quorum.
+func patientURL(url string) string {
+	if strings.HasPrefix(url, "redis+quorum:") && !strings.Contains(url, "?") {
+		return url + "?node_timeout=4s"
+	}
+	return url
+}
 
 // process is a running dlm.
 type process struct {

@@ -75,7 +75,7 @@ func testPostgresHolderKilled(t *testing.T, pg *servers.Postgres) {
 	p.expect(-int(syscall.SIGKILL))
 	eventually(t, "the command is killed", func() bool { return !alive(pid) })
 	waiter.line()
-	if took := time.Since(killed); took > 10*time.Second {
+	if took := time.Since(killed); took > 20*time.Second { // well before the session timeout
 		t.Errorf("the lock went over after %v", took)
 	}
 	waiter.let()

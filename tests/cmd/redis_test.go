@@ -30,7 +30,7 @@ func quorumStore(list []*servers.Redis) store {
 	for _, s := range list {
 		addrs = append(addrs, s.Addr())
 	}
-	return store{url: "redis+quorum://" + strings.Join(addrs, ",")}
+	return store{url: patientURL("redis+quorum://" + strings.Join(addrs, ","))}
 }
 
 // All commands work on the topologies that TestEveryStore leaves out.
@@ -83,8 +83,8 @@ func TestRedisHolderKilled(t *testing.T) {
 	p := s.start(t, "run", "--ttl", ttl.String(), "k", "--", "sh", "-c", "echo $$; exec sleep 1000")
 	pid := int(number(t, p.line()))
 	waiter := s.queue(t, "k")
-	p.signal(syscall.SIGKILL)
 	killed := time.Now()
+	p.signal(syscall.SIGKILL)
 	p.expect(-int(syscall.SIGKILL))
 	eventually(t, "the command is killed", func() bool { return !alive(pid) })
 	waiter.line()
@@ -101,15 +101,19 @@ func TestRedisHangs(t *testing.T) {
 	t.Parallel()
 	r := servers.StartRedis(t, nil)
 	s := redisStore(r)
-	const ttl = 9 * time.Second
+	const ttl = 12 * time.Second
 	p := s.start(t, "run", "--ttl", ttl.String(), "k", "--", "sh", "-c", "trap '' TERM; echo $$; while :; do sleep 1000; done")
 	pid := int(number(t, p.line()))
 	r.Pause()
 	paused := time.Now()
-	eventually(t, "the command is killed", func() bool { return !alive(pid) })
-	if took := time.Since(paused); took > ttl {
-		t.Errorf("the command was alive for %v, %v after the last renewal could be", took, ttl)
-	}
+	eventually(t, "the command is killed", func() bool {
+		took := time.Since(paused) // read first, so that a stall of the test does not count
+		running := alive(pid)
+		if running && took > ttl {
+			t.Fatalf("the command is alive %v after the server hung; the TTL is %v", took, ttl)
+		}
+		return !running
+	})
 	p.expect(79)
 	r.Resume()
 	s.run(t, 0, "run", "k", "--", "true")

@@ -26,7 +26,7 @@ func TestEveryStore(t *testing.T) {
 	// Start the servers one at a time, before the parallel tests compete for the CPU.
 	urls := map[string]string{}
 	for _, kind := range rig.Stores {
-		urls[kind.Name] = kind.Start(t).URL
+		urls[kind.Name] = patientURL(kind.Start(t).URL)
 	}
 	t.Parallel()
 	for _, kind := range rig.Stores {
@@ -120,7 +120,7 @@ func testLibrary(t *testing.T, s store) {
 }
 
 func testCommands(t *testing.T, s store) {
-	watch := s.start(t, "watch", "--interval", "10ms", "k")
+	watch := s.start(t, "watch", "--interval", "50ms", "k")
 	// What a quorum shows while its servers have not all heard is passed over.
 	sees := func(texts ...string) {
 		t.Helper()

@@ -154,6 +154,9 @@ func play(pipe string, behaviours []string) {
 	signal.Notify(signals, syscall.SIGUSR1)
 	name := "command"
 	start := func(attr *syscall.SysProcAttr, args ...string) *exec.Cmd {
+		if signal.Ignored(syscall.SIGTERM) {
+			args = append([]string{"ignore"}, args...) // the Go runtime installs its own handler
+		}
 		cmd := exec.Command(os.Args[0], append([]string{marker, "3"}, args...)...)
 		cmd.ExtraFiles = []*os.File{w}
 		cmd.SysProcAttr = attr

@@ -12,15 +12,14 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 )
 
 const (
 	// shimArg is the first argument of a process that is a shim. The others
 	// are the socket's descriptor, the file to execute, and its arguments.
 	shimArg = "__supervise"
-	// settle is how long processes that a command left behind may take to end
-	// by themselves, such as the tee at the end of its output.
-	settle = time.Second
 	// killTick is how often what is being killed is looked for again, at first;
 	// what cannot be killed is looked for less and less often, down to
 	// maxKillTick.
@@ -319,8 +318,8 @@ func (s *shim) reap() {
 			s.group, s.exited = 0, true
 			s.report(frame{op: opExited, a: int64(status)})
 			now := Now()
-			s.term = min(s.term, now.Add(settle))
-			s.kill = min(s.kill, now.Add(settle).Add(s.leftover))
+			s.term = min(s.term, now.Add(timeouts.Settle))
+			s.kill = min(s.kill, now.Add(timeouts.Settle).Add(s.leftover))
 		}
 	}
 }

@@ -156,8 +156,9 @@ func TestReschedule(t *testing.T) {
 func TestLeftovers(t *testing.T) {
 	t.Parallel()
 	linuxOnly(t)
-	r := runTree(t, order{Leftover: 100 * time.Millisecond}, []string{"child", "orphan", "daemon"},
-		"ignore", "child", "orphan", "daemon", "exit 3")
+	r := runTree(t, order{Leftover: 100 * time.Millisecond}, everybody,
+		"ignore", "child", "orphan", "daemon", "ready", "usr1", "exit 3")
+	r.kill(r.Pids["command"], syscall.SIGUSR1)
 	if n := r.expect("exited"); n.Code != 3 {
 		t.Errorf("exit code %d, want 3", n.Code)
 	}
@@ -170,7 +171,8 @@ func TestLeftovers(t *testing.T) {
 func TestLeftoversHurry(t *testing.T) {
 	t.Parallel()
 	linuxOnly(t)
-	r := runTree(t, order{Leftover: time.Hour}, []string{"daemon"}, "ignore", "daemon", "exit 0")
+	r := runTree(t, order{Leftover: time.Hour}, []string{"command", "daemon"}, "ignore", "daemon", "ready", "usr1", "exit 0")
+	r.kill(r.Pids["command"], syscall.SIGUSR1)
 	r.expect("exited")
 	r.tell("signal 15")
 	r.expect("leftovers")
@@ -204,10 +206,14 @@ func TestBothKilled(t *testing.T) {
 	t.Parallel()
 	linuxOnly(t)
 	r := runTree(t, order{}, []string{"command"}, "ignore", "ready", "stay")
-	// A stopped shim cannot act before it is killed.
-	r.kill(r.Parent, syscall.SIGSTOP)
-	r.cmd.Process.Kill()
+	// A stopped caller cannot act before it is killed. A stopped shim could: the
+	// kernel resumes it when the caller dies.
+	r.kill(r.cmd.Process.Pid, syscall.SIGSTOP)
+	if _, err := syscall.Wait4(r.cmd.Process.Pid, nil, syscall.WUNTRACED, nil); err != nil {
+		t.Fatal(err)
+	}
 	r.kill(r.Parent, syscall.SIGKILL)
+	r.cmd.Process.Kill()
 	r.Gone()
 }
 
