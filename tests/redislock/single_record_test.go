@@ -1,19 +1,12 @@
 package redislock_test
 
 import (
-	"context"
 	"crypto/sha1"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -649,126 +642,6 @@ func TestSingleShortAmongLong(t *testing.T) {
 				}
 			}
 		})
-	}
-}
-
-// serverEnv adds environment variables to the servers of one test.
-type serverEnv struct {
-	*testing.T
-	vars []string
-}
-
-func (e serverEnv) PrepareServer(cmd *exec.Cmd, _ []int) error {
-	cmd.Env = append(cmd.Environ(), e.vars...)
-	return nil
-}
-
-// startOnClock starts a server whose wall clock the test sets.
-func startOnClock(t *testing.T) (r *rig, set func(offset time.Duration)) {
-	t.Helper()
-	cc, err := exec.LookPath("cc")
-	if err != nil {
-		servers.Missing(t, "a server's clock cannot be set without a C compiler: install gcc")
-	}
-	lib, name := filepath.Join(t.TempDir(), "clock.so"), filepath.Join(t.TempDir(), "offset")
-	if out, err := exec.CommandContext(t.Context(), cc, "-shared", "-fPIC", "-O1", "-o", lib, "testdata/clock.c").CombinedOutput(); err != nil {
-		t.Fatalf("compiling: %v\n%s", err, out)
-	}
-	file, err := os.Create(name)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { file.Close() })
-	write := func(offset time.Duration) {
-		t.Helper()
-		if err := binary.Write(io.NewOffsetWriter(file, 0), binary.NativeEndian, offset.Microseconds()); err != nil {
-			t.Fatal(err)
-		}
-	}
-	write(0)
-	r = rigOn(t, servers.StartRedis(serverEnv{t, []string{"LD_PRELOAD=" + lib, "DLM_TEST_CLOCK=" + name}}, nil))
-	return r, func(offset time.Duration) {
-		t.Helper()
-		write(offset)
-		now, err := r.admin.Time(t.Context()).Result()
-		if err != nil || time.Until(now.Add(-offset)).Abs() > time.Minute {
-			t.Fatalf("the server's clock says %v, want an offset of %v, %v", now, offset, err)
-		}
-	}
-}
-
-// TTL5, SEM6: the server's clock is set while locks are held and waited for.
-func TestSingleClockSet(t *testing.T) {
-	t.Parallel()
-	r, set := startOnClock(t)
-	b := r.backend(redislock.Options{LivenessWindow: 5 * time.Second}) // its tickets outlast its grants
-	for _, tt := range []struct {
-		name   string
-		offset time.Duration
-	}{{"an hour back", -time.Hour}, {"a day forward", 24 * time.Hour}, {"a day back", -24 * time.Hour}, {"to now", 0}} {
-		last := map[string]int64{}
-		token := func(key string, n int64) {
-			t.Helper()
-			if n <= last[key] {
-				t.Errorf("%s: token %d of %q follows %d", tt.name, n, key, last[key])
-			}
-			last[key] = n
-		}
-		m := r.manager(r.client(redis.Options{}), dlm.LockConfig{RenewInterval: 300 * time.Millisecond}, redislock.Options{LivenessWindow: shortWindow})
-		kept := r.take(m, "kept", 20*time.Second)
-		token("kept", kept.Token)
-		ctx := t.Context()
-		for _, k := range kinds {
-			// They die: nobody renews them.
-			for i := range k.limit {
-				l, err := b.Acquire(ctx, driver.Request{Key: k.name, Owner: fmt.Sprint(i), TTL: shortTimeout, Mode: k.mode, Limit: k.limit})
-				if err != nil {
-					t.Fatal(err)
-				}
-				token(k.name, l.Token)
-			}
-			_, err := b.Acquire(ctx, driver.Request{
-				Key: k.name, Owner: "dead waiter", TTL: time.Hour, Limit: k.limit, Enqueue: true, Manager: "m",
-			})
-			if !errors.Is(err, driver.ErrHeld) {
-				t.Fatal(err)
-			}
-		}
-		next := r.later(r.manager(r.client(redis.Options{}), dlm.LockConfig{}, redislock.Options{LivenessWindow: shortWindow}), "kept", time.Minute)
-		r.queued(b, "kept", 1)
-
-		set(tt.offset)
-		// What seems to last longer than it can must not.
-		locks, errs := make([]*dlm.Lock, len(kinds)), make([]error, len(kinds))
-		var wg sync.WaitGroup
-		for i, k := range kinds {
-			wg.Go(func() {
-				ctx, cancel := context.WithTimeout(ctx, patience)
-				defer cancel()
-				locks[i], errs[i] = m.Acquire(ctx, k.name, time.Minute, &dlm.AcquireOptions{Limit: k.limit})
-			})
-		}
-		wg.Wait()
-		if err := errors.Join(errs...); err != nil {
-			t.Fatalf("%s: %v", tt.name, err)
-		}
-		for _, l := range locks {
-			token(l.Key, l.Token)
-			r.release(l)
-		}
-		if tt.offset > 0 || tt.name == "to now" {
-			// The server takes it for expired: that is told at once.
-			if lost := r.lossOf(kept); lost.Reason == dlm.ReasonExpired {
-				t.Errorf("%s: lost by %s", tt.name, lost.Reason)
-			}
-		} else {
-			r.held(kept)
-			r.release(kept)
-		}
-		got := closed(r, "the waiter is served: "+tt.name, next)
-		token("kept", got.Token)
-		r.release(got)
-		r.end(m)
 	}
 }
 

@@ -1,0 +1,134 @@
+package redislock_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/backends/redislock"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/tests/chaos/clock"
+	"github.com/go-dlm/dlm/tests/servers"
+)
+
+// onClock attaches the servers of one test to a clock.
+type onClock struct {
+	*testing.T
+	wall *clock.Clock
+}
+
+func (c onClock) PrepareServer(cmd *exec.Cmd, _ []int) error {
+	c.wall.Attach(cmd)
+	return nil
+}
+
+// startOnClock starts a server whose wall clock the test sets.
+func startOnClock(t *testing.T) (r *rig, set func(offset time.Duration)) {
+	t.Helper()
+	if _, err := exec.LookPath("gcc"); err != nil {
+		servers.Missing(t, "a server's clock cannot be set without a C compiler: install gcc")
+	}
+	dir := t.TempDir()
+	if err := clock.Install(dir); err != nil {
+		t.Fatal(err)
+	}
+	wall, err := clock.New(dir, os.Getuid())
+	if err != nil {
+		t.Fatal(err)
+	}
+	// jemalloc's background thread would spin while the clock is behind the kernel's.
+	r = rigOn(t, servers.StartRedis(onClock{t, wall}, &servers.RedisConfig{Args: []string{"--jemalloc-bg-thread", "no"}}))
+	var current time.Duration
+	return r, func(offset time.Duration) {
+		t.Helper()
+		wall.Step(offset - current)
+		current = offset
+		now, err := r.admin.Time(t.Context()).Result()
+		if err != nil || time.Until(now.Add(-offset)).Abs() > time.Minute {
+			t.Fatalf("the server's clock says %v, want an offset of %v, %v", now, offset, err)
+		}
+	}
+}
+
+// TTL5, SEM6: the server's clock is set while locks are held and waited for.
+func TestSingleClockSet(t *testing.T) {
+	t.Parallel()
+	r, set := startOnClock(t)
+	b := r.backend(redislock.Options{LivenessWindow: 5 * time.Second}) // its tickets outlast its grants
+	for _, tt := range []struct {
+		name   string
+		offset time.Duration
+	}{{"an hour back", -time.Hour}, {"a day forward", 24 * time.Hour}, {"a day back", -24 * time.Hour}, {"to now", 0}} {
+		last := map[string]int64{}
+		token := func(key string, n int64) {
+			t.Helper()
+			if n <= last[key] {
+				t.Errorf("%s: token %d of %q follows %d", tt.name, n, key, last[key])
+			}
+			last[key] = n
+		}
+		m := r.manager(r.client(redis.Options{}), dlm.LockConfig{RenewInterval: 300 * time.Millisecond}, redislock.Options{LivenessWindow: shortWindow})
+		kept := r.take(m, "kept", 20*time.Second)
+		token("kept", kept.Token)
+		ctx := t.Context()
+		for _, k := range kinds {
+			// They die: nobody renews them.
+			for i := range k.limit {
+				l, err := b.Acquire(ctx, driver.Request{Key: k.name, Owner: fmt.Sprint(i), TTL: shortTimeout, Mode: k.mode, Limit: k.limit})
+				if err != nil {
+					t.Fatal(err)
+				}
+				token(k.name, l.Token)
+			}
+			_, err := b.Acquire(ctx, driver.Request{
+				Key: k.name, Owner: "dead waiter", TTL: time.Hour, Limit: k.limit, Enqueue: true, Manager: "m",
+			})
+			if !errors.Is(err, driver.ErrHeld) {
+				t.Fatal(err)
+			}
+		}
+		next := r.later(r.manager(r.client(redis.Options{}), dlm.LockConfig{}, redislock.Options{LivenessWindow: shortWindow}), "kept", time.Minute)
+		r.queued(b, "kept", 1)
+
+		set(tt.offset)
+		// What seems to last longer than it can must not.
+		locks, errs := make([]*dlm.Lock, len(kinds)), make([]error, len(kinds))
+		var wg sync.WaitGroup
+		for i, k := range kinds {
+			wg.Go(func() {
+				ctx, cancel := context.WithTimeout(ctx, patience)
+				defer cancel()
+				locks[i], errs[i] = m.Acquire(ctx, k.name, time.Minute, &dlm.AcquireOptions{Limit: k.limit})
+			})
+		}
+		wg.Wait()
+		if err := errors.Join(errs...); err != nil {
+			t.Fatalf("%s: %v", tt.name, err)
+		}
+		for _, l := range locks {
+			token(l.Key, l.Token)
+			r.release(l)
+		}
+		if tt.offset > 0 || tt.name == "to now" {
+			// The server takes it for expired: that is told at once.
+			if lost := r.lossOf(kept); lost.Reason == dlm.ReasonExpired {
+				t.Errorf("%s: lost by %s", tt.name, lost.Reason)
+			}
+		} else {
+			r.held(kept)
+			r.release(kept)
+		}
+		got := closed(r, "the waiter is served: "+tt.name, next)
+		token("kept", got.Token)
+		r.release(got)
+		r.end(m)
+	}
+}
