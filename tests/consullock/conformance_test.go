@@ -20,12 +20,11 @@ const unit = 2 * time.Second
 // harness is the harness of servers that each client reaches through proxies of
 // its own.
 func harness(tb testing.TB, list []*servers.Consul, opts consullock.Options, change ...func(*consullock.Config, *consullock.Options)) *drivertest.Harness {
-	opts.Prefix, opts.WaiterTTL = newPrefix(), unit
+	opts.Prefix, opts.WaiterTTL = newPrefix(), drivertest.LivenessWindow(tb, unit)
 	if rig.AwaitsSessionExpiry(tb) {
 		opts.MinSessionTTL = unit
 	}
-	// Some cases give a first acquisition a quarter of the unit, session included.
-	return rig.Harness(tb, 3*time.Second, func(n *rig.Network) (driver.Backend, error) {
+	return rig.Harness(tb, unit, func(n *rig.Network) (driver.Backend, error) {
 		cfg, opts := config(list, n), opts
 		for _, c := range change {
 			c(cfg, &opts)

@@ -44,7 +44,7 @@ func TestPacketsPerHandOver(t *testing.T) {
 			managers[i], _ = r.manage(30*time.Second, nil)
 		}
 		key := fmt.Sprint("k", c.managers)
-		before := r.received()
+		start, before := time.Now(), r.received()
 		var wg sync.WaitGroup
 		for i := range workers {
 			wg.Go(func() {
@@ -63,7 +63,9 @@ func TestPacketsPerHandOver(t *testing.T) {
 		wg.Wait()
 		n := r.received() - before
 		t.Logf("%d managers: %.2f packets for each hand-over", c.managers, float64(n)/(workers*rounds))
-		if n > c.most*workers*rounds {
+		// Each second allows a poll of two requests per waiter, and a heartbeat per session.
+		periodic := int(time.Since(start).Seconds() * float64(2*workers+c.managers))
+		if n > c.most*workers*rounds+periodic {
 			t.Errorf("%d managers: %d packets for %d hand-overs", c.managers, n, workers*rounds)
 		}
 	}
