@@ -55,14 +55,6 @@ type store struct {
 // patient keeps a busy machine from looking like a dead store.
 const patient = "--connect-timeout=30s"
 
-// patientURL does the same for the nodes of a Redis quorum.
-func patientURL(url string) string {
-	if strings.HasPrefix(url, "redis+quorum:") && !strings.Contains(url, "?") {
-		return url + "?node_timeout=4s"
-	}
-	return url
-}
-
 // process is a running dlm.
 type process struct {
 	*exec.Cmd

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/internal/longtest"
+	"github.com/go-dlm/dlm/tests/rig"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -30,7 +31,7 @@ func quorumStore(list []*servers.Redis) store {
 	for _, s := range list {
 		addrs = append(addrs, s.Addr())
 	}
-	return store{url: patientURL("redis+quorum://" + strings.Join(addrs, ","))}
+	return store{url: rig.PatientURL("redis+quorum://" + strings.Join(addrs, ","))}
 }
 
 // All commands work on the topologies that TestEveryStore leaves out.

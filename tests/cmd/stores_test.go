@@ -26,7 +26,7 @@ func TestEveryStore(t *testing.T) {
 	// Start the servers one at a time, before the parallel tests compete for the CPU.
 	urls := map[string]string{}
 	for _, kind := range rig.Stores {
-		urls[kind.Name] = patientURL(kind.Start(t).URL)
+		urls[kind.Name] = rig.PatientURL(kind.Start(t).URL)
 	}
 	t.Parallel()
 	for _, kind := range rig.Stores {

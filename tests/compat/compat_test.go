@@ -23,11 +23,11 @@ func TestReleaseBesideCurrent(t *testing.T) {
 	}
 	for _, kind := range rig.Stores {
 		t.Run(kind.Name+"/created by the release", func(t *testing.T) {
-			url := kind.Start(t).URL
+			url := rig.PatientURL(kind.Start(t).URL)
 			alternate(t, command{*oldBinary, url}, command{*newBinary, url})
 		})
 		t.Run(kind.Name+"/created by the current version", func(t *testing.T) {
-			url := kind.Start(t).URL
+			url := rig.PatientURL(kind.Start(t).URL)
 			alternate(t, command{*newBinary, url}, command{*oldBinary, url})
 		})
 	}
