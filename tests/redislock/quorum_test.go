@@ -19,7 +19,7 @@ import (
 // quorumHarness is the harness of a quorum of servers.
 func quorumHarness(tb testing.TB, nodes []*servers.Redis) *drivertest.Harness {
 	opts := redislock.QuorumOptions{
-		Prefix: newPrefix(), LivenessWindow: max(3*window, drivertest.LivenessWindow(tb, window)), NodeTimeout: shortTimeout, MaxTTL: dlm.MaxTTL,
+		Prefix: newPrefix(), LivenessWindow: drivertest.LivenessWindow(tb, 3*window), NodeTimeout: shortTimeout, MaxTTL: dlm.MaxTTL,
 	}
 	// A node has half of the unit to respond.
 	h := testrig.Harness(tb, 2*unit, func(n *testrig.Network) (driver.Backend, error) {
