@@ -130,3 +130,16 @@ func TestConcurrentVotesOfOneOwner(t *testing.T) {
 		}
 	})
 }
+
+func TestCancellationIsNoTimeout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := fakeQuorum(t, votesOnce(refused, time.Second), votesOnce(refused, time.Second), votesOnce(unknown, 0))
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(time.Millisecond, cancel)
+		_, err := b.Acquire(ctx, request)
+		timedOut := errors.Is(err, context.DeadlineExceeded) || errors.As(err, new(*driver.UnreachableError))
+		if !errors.Is(err, context.Canceled) || timedOut || storeerr.HadNoEffect(err) {
+			t.Errorf("%v, want only a cancellation with an unknown outcome", err)
+		}
+	})
+}

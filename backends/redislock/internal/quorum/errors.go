@@ -22,6 +22,7 @@ var (
 type undecidedError struct {
 	responses, pending int
 	errs               []error
+	cancelled          bool // the caller stopped waiting, so the pending nodes have not timed out
 }
 
 func (e *undecidedError) Error() string {
@@ -38,6 +39,9 @@ func (e *undecidedError) Error() string {
 // Unwrap exposes the nodes' errors only if all nodes failed in the same way. Otherwise
 // one node's "no effect" would be taken for the quorum's.
 func (e *undecidedError) Unwrap() []error {
+	if e.pending > 0 && e.cancelled {
+		return nil
+	}
 	if e.pending > 0 || errors.Is(errors.Join(e.errs...), context.DeadlineExceeded) {
 		return []error{&driver.UnreachableError{Err: context.DeadlineExceeded}}
 	}

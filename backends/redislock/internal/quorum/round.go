@@ -2,6 +2,7 @@ package quorum
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync/atomic"
 	"time"
@@ -118,5 +119,6 @@ func (r *round[T]) count(match func(T) bool) (n int) {
 
 // undecided is the error of a round with too few responses.
 func (r *round[T]) undecided(ctx context.Context) error {
-	return withContextError(ctx, &undecidedError{responses: len(r.values), pending: r.pending, errs: r.errs})
+	cancelled := errors.Is(ctx.Err(), context.Canceled)
+	return withContextError(ctx, &undecidedError{responses: len(r.values), pending: r.pending, errs: r.errs, cancelled: cancelled})
 }
