@@ -109,9 +109,9 @@ func (b *Backend) send(ctx context.Context, t txn) (_ result, err error) {
 	return t.result((*pb.TxnResponse)(resp), resp.Header.Revision)
 }
 
-// commitHedged sends operations that are safe to repeat.
+// commitHedged sends operations that are safe to repeat, which also covers a failover.
 func (b *Backend) commitHedged(ctx context.Context, delay time.Duration, ops ...clientv3.Op) (result, error) {
-	return hedge(ctx, b.endpoints(), delay, func(ctx context.Context) (result, error) { return b.commit(ctx, txn{then: ops}) })
+	return hedge(ctx, b.endpoints(), delay, func(ctx context.Context) (result, error) { return b.send(ctx, txn{then: ops}) })
 }
 
 // get runs one read. Unlike a transaction, the client retries it after a failover.

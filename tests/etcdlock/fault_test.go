@@ -57,7 +57,7 @@ func TestCutOff(t *testing.T) {
 			r := newFixture(t, members)
 			cut := rig.NewNetwork(t)
 			// As the package's documentation wants it.
-			a, b := r.manager(cut, renewOften, func(cfg *clientv3.Config) {
+			a, b := r.manager(cut, nil, func(cfg *clientv3.Config) {
 				cfg.DialKeepAliveTime, cfg.DialKeepAliveTimeout = 10*time.Second, 2*time.Second
 			}), r.manager(nil, nil)
 			// The client does not notice within this time that members are silent.
