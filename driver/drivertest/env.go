@@ -56,7 +56,7 @@ func newEnv(t testing.TB, h *Harness) *env {
 		t.Errorf("Close of a backend that was not used: %v", err)
 	}
 	e.unit = max(h.unit(), e.props.MinTTL, raisedUnit(t))
-	e.long = max(time.Minute, 20*e.unit)
+	e.long = max(time.Minute, 20*e.unit, 40*raisedUnit(t))
 	e.patience = 15*time.Second + 10*e.unit + 2*e.props.LivenessWindow
 	return e
 }

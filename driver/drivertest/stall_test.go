@@ -32,7 +32,7 @@ func TestAttemptsRaiseUnitAndWindow(t *testing.T) {
 		got = append(got, [2]time.Duration{e.unit, LivenessWindow(t, s)})
 		return errors.Join(ErrFault, e.finish())
 	})
-	want := [][2]time.Duration{{s, s}, {2 * s, 4 * s}, {4 * s, 8 * s}, {6 * s, 12 * s}}
+	want := [][2]time.Duration{{s, s}, {2 * s, 6 * s}, {4 * s, 12 * s}, {6 * s, 18 * s}}
 	if !errors.Is(err, ErrFault) || !slices.Equal(got, want) {
 		t.Errorf("units and windows %v, error %v; want %v and the last failure", got, err, want)
 	}

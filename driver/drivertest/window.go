@@ -12,7 +12,7 @@ import (
 // machine does not cost their waiters a ticket. A test that is repeated after a
 // stall may get more.
 func LivenessWindow(tb testing.TB, short time.Duration) time.Duration {
-	return max(baseWindow(tb, short), 2*raisedUnit(tb))
+	return max(baseWindow(tb, short), 3*raisedUnit(tb))
 }
 
 func baseWindow(tb testing.TB, short time.Duration) time.Duration {
