@@ -116,6 +116,10 @@ func TestSingleClockSet(t *testing.T) {
 		for _, l := range locks {
 			token(l.Key, l.Token)
 			r.release(l)
+			r.until("the dead waiter's permit expires", func() bool {
+				info, err := b.Inspect(ctx, l.Key)
+				return err == nil && len(info.Holders) == 0
+			})
 		}
 		if tt.offset > 0 || tt.name == "to now" {
 			// The server takes it for expired: that is told at once.
