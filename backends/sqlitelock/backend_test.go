@@ -13,7 +13,6 @@ import (
 )
 
 func TestOptions(t *testing.T) {
-	t.Parallel()
 	for _, w := range []time.Duration{-1, 1, 99 * time.Millisecond, time.Hour + 1} {
 		_, err := sqlitelock.New(file(t), &sqlitelock.Options{LivenessWindow: w})
 		if !errors.Is(err, driver.ErrInvalid) || !contains(err, "Options.LivenessWindow") {
@@ -38,7 +37,6 @@ func TestOptions(t *testing.T) {
 }
 
 func TestHandOver(t *testing.T) {
-	t.Parallel()
 	clock := newFakeClock("boot")
 	b := openAt(t, file(t), clock)
 
@@ -92,7 +90,6 @@ func TestHandOver(t *testing.T) {
 // A hand-over to a dead waiter lapses with its ticket, and the next one is
 // served at that moment.
 func TestDeadWaiters(t *testing.T) {
-	t.Parallel()
 	clock := newFakeClock("boot")
 	b := openAt(t, file(t), clock)
 	a := acquire(t, b, ask("k", "a"))
@@ -113,7 +110,6 @@ func TestDeadWaiters(t *testing.T) {
 // A stall in which all tickets lapse must not change the order of those who
 // come back, but those who do not come back must go.
 func TestLapsedTicketKeepsPlace(t *testing.T) {
-	t.Parallel()
 	clock := newFakeClock("boot")
 	b := openAt(t, file(t), clock)
 	a := acquire(t, b, ask("k", "a"))
@@ -141,7 +137,6 @@ func TestLapsedTicketKeepsPlace(t *testing.T) {
 }
 
 func TestExpiry(t *testing.T) {
-	t.Parallel()
 	clock := newFakeClock("boot")
 	b := openAt(t, file(t), clock)
 	a := acquire(t, b, ask("k", "a"))
@@ -173,10 +168,8 @@ func TestExpiry(t *testing.T) {
 // The expiry of one grant lets a waiter in even if the call is another's
 // renewal, on this key or on any.
 func TestExpiryServesQueue(t *testing.T) {
-	t.Parallel()
 	for _, through := range []string{"renewal", "other key", "failed release"} {
 		t.Run(through, func(t *testing.T) {
-			t.Parallel()
 			clock := newFakeClock("boot")
 			b := openAt(t, file(t), clock)
 			sem := func(owner string, ttl time.Duration) driver.Request {
@@ -204,8 +197,7 @@ func TestExpiryServesQueue(t *testing.T) {
 }
 
 func TestModes(t *testing.T) {
-	t.Parallel()
-	b := open(t, file(t), nil)
+	b := openAt(t, file(t), newFakeClock("boot"))
 	shared := func(owner string) driver.Request {
 		req := ask("k", owner)
 		req.Mode = driver.Shared
@@ -240,8 +232,7 @@ func TestModes(t *testing.T) {
 }
 
 func TestPermits(t *testing.T) {
-	t.Parallel()
-	b := open(t, file(t), nil)
+	b := openAt(t, file(t), newFakeClock("boot"))
 	sem := func(owner string, limit int) driver.Request {
 		req := ask("k", owner)
 		req.Limit = limit
@@ -271,7 +262,6 @@ func TestPermits(t *testing.T) {
 
 // A request without a ticket neither passes a live one nor leaves anything.
 func TestTryDoesNotJump(t *testing.T) {
-	t.Parallel()
 	clock := newFakeClock("boot")
 	b := openAt(t, file(t), clock)
 	w := try("k", "w")
@@ -291,8 +281,7 @@ func TestTryDoesNotJump(t *testing.T) {
 }
 
 func TestForceRelease(t *testing.T) {
-	t.Parallel()
-	b := open(t, file(t), nil)
+	b := openAt(t, file(t), newFakeClock("boot"))
 	a := acquire(t, b, ask("k", "a"))
 	refused(t, b, ask("k", "b"))
 	if got, err := b.ForceRelease(t.Context(), "k", a.Token+1); err != nil || got != nil {
@@ -316,7 +305,6 @@ func TestForceRelease(t *testing.T) {
 }
 
 func TestExtendBatch(t *testing.T) {
-	t.Parallel()
 	clock := newFakeClock("boot")
 	b := openAt(t, file(t), clock)
 	batch := make([]driver.Renewal, 300)
@@ -353,8 +341,7 @@ func TestExtendBatch(t *testing.T) {
 
 // Keys and owners are bytes: no two meet, whatever is in them.
 func TestKeysAreBytes(t *testing.T) {
-	t.Parallel()
-	b := open(t, file(t), nil)
+	b := openAt(t, file(t), newFakeClock("boot"))
 	keys := []string{
 		"a", "a\x00", "a\x00b", "A", "a ", " a", "a\n", "%", "_", "a%", "{}", "{a}", "'", `"`, ";", "\\", "*", "?",
 		"ä", "a\u0308", "\U0010ffff", "\ufffd", "1", "1.0", "0x1", "NULL", "a/b", "a/", "a/\U0010ffff",
@@ -400,8 +387,7 @@ func TestKeysAreBytes(t *testing.T) {
 
 // A waiter need not have a manager.
 func TestNoManager(t *testing.T) {
-	t.Parallel()
-	b := open(t, file(t), nil)
+	b := openAt(t, file(t), newFakeClock("boot"))
 	a, w := ask("k", "a"), ask("k", "w")
 	a.Manager, w.Manager = "", ""
 	lease := acquire(t, b, a)
@@ -414,8 +400,7 @@ func TestNoManager(t *testing.T) {
 
 // The longest times must not wrap around into the past.
 func TestLongTTL(t *testing.T) {
-	t.Parallel()
-	b := open(t, file(t), nil)
+	b := openAt(t, file(t), newFakeClock("boot"))
 	req := ask("k", "a")
 	req.TTL = math.MaxInt64
 	req.Manager = ""
@@ -441,8 +426,7 @@ func TestLongTTL(t *testing.T) {
 }
 
 func TestClose(t *testing.T) {
-	t.Parallel()
-	b := open(t, file(t), nil)
+	b := openAt(t, file(t), newFakeClock("boot"))
 	l := acquire(t, b, ask("k", "a"))
 	for range 2 {
 		if err := b.Close(); err != nil {

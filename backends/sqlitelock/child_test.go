@@ -154,10 +154,10 @@ func hold(ctx context.Context, args []string) error {
 	select {}
 }
 
-// queue waits for a key that is held.
+// queue waits for a key that is held, on a fake clock that stands still.
 func queue(ctx context.Context, args []string) error {
 	path, owner := args[0], args[1]
-	b, err := sqlitelock.New(path, childOptions)
+	b, err := sqlitelock.Open(path, childOptions, newFakeClock("boot").clock())
 	if err != nil {
 		return err
 	}

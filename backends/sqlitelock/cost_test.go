@@ -25,7 +25,6 @@ func pagesRead(t *testing.T, b *sqlitelock.Backend, work func()) int {
 }
 
 func TestCallsOnACrowdedKeyStayFlat(t *testing.T) {
-	t.Parallel()
 	for _, c := range crowdedCalls {
 		t.Run(c.name, func(t *testing.T) {
 			cost := func(size int) int {
@@ -41,7 +40,6 @@ func TestCallsOnACrowdedKeyStayFlat(t *testing.T) {
 }
 
 func TestListCostIsThatOfItsPage(t *testing.T) {
-	t.Parallel()
 	b := openWithLocks(t, 3000)
 	cost := func(after string, limit int) int {
 		return pagesRead(t, b, func() {
@@ -65,7 +63,6 @@ func dropIndexes(t *testing.T, db *sql.DB) {
 // The derived counts include rows that are older than they are, and the writes of
 // a connection that does not know of them.
 func TestCountsIncludeOtherWriters(t *testing.T) {
-	t.Parallel()
 	path, clock := file(t), newFakeClock("boot")
 	permit := func(owner int) driver.Request {
 		req := ask("k", fmt.Sprint(owner))
@@ -99,7 +96,6 @@ func TestCountsIncludeOtherWriters(t *testing.T) {
 
 // Waiters in several blocks arrive, withdraw, lapse and return.
 func TestPositionAgreesWithAPlainCount(t *testing.T) {
-	t.Parallel()
 	rnd, clock := rand.New(rand.NewPCG(1, 0)), newFakeClock("boot")
 	b := openAt(t, file(t), clock)
 	acquire(t, b, ask("k", "holder"))

@@ -34,7 +34,6 @@ func deadlocked(t *testing.T, b driver.Backend, req driver.Request) string {
 // A file of version 1 is brought up to date, with the locks and waiters in it. A
 // process of version 1 that has it open goes on, and has no part in circles.
 func TestFileOfVersion1(t *testing.T) {
-	t.Parallel()
 	path := file(t)
 	old := open(t, path, nil)
 	lease := acquire(t, old, ask("k1", "a"))
@@ -75,13 +74,11 @@ func TestFileOfVersion1(t *testing.T) {
 
 // The search goes through long queues, and gives up where too many wait.
 func TestCircleInCrowds(t *testing.T) {
-	t.Parallel()
 	for _, tt := range []struct {
 		chain int
 		found bool
 	}{{10, true}, {900, true}, {1100, false}} {
 		t.Run(fmt.Sprint(tt.chain), func(t *testing.T) {
-			t.Parallel()
 			clock := newFakeClock("boot")
 			b := openAt(t, file(t), clock)
 			name := func(i int) string { return fmt.Sprint("p", i) }
@@ -102,7 +99,6 @@ func TestCircleInCrowds(t *testing.T) {
 		})
 	}
 	t.Run("queue", func(t *testing.T) {
-		t.Parallel()
 		const waiters = 1500
 		b := newCrowdedKey(t, waitingWriters, waiters).b
 		acquire(t, b, of("last", ask("other", "last")))

@@ -20,7 +20,6 @@ func openWithShortGrant(t *testing.T) (*sqlitelock.Backend, *fakeClock) {
 }
 
 func TestForceReleaseOfExpiredGrantKeepsWaiters(t *testing.T) {
-	t.Parallel()
 	b, clock := openWithShortGrant(t)
 	refused(t, b, ask("k", "second"))
 	clock.advance(time.Second)
@@ -33,7 +32,6 @@ func TestForceReleaseOfExpiredGrantKeepsWaiters(t *testing.T) {
 }
 
 func TestLapsedWaiterThatFindsAnExpiryKeepsItsPlace(t *testing.T) {
-	t.Parallel()
 	b, clock := openWithShortGrant(t)
 	clock.advance(500 * time.Millisecond)
 	refused(t, b, ask("k", "second"))

@@ -40,7 +40,6 @@ func openAsNobody(_ context.Context, args []string) error {
 }
 
 func TestFileModes(t *testing.T) {
-	t.Parallel()
 	dir := t.TempDir()
 	if err := os.Chmod(dir, 0o755); err != nil {
 		t.Fatal(err)
@@ -68,7 +67,6 @@ func TestFileModes(t *testing.T) {
 
 // A child process must not inherit the file.
 func TestDescriptorsAreNotInherited(t *testing.T) {
-	t.Parallel()
 	path := file(t)
 	b := open(t, path, nil)
 	acquire(t, b, ask("k", "o"))
@@ -102,7 +100,6 @@ func TestPathIsRelativeOrThroughLinks(t *testing.T) {
 }
 
 func TestUnusableFiles(t *testing.T) {
-	t.Parallel()
 	write := func(path, content string, mode os.FileMode) error {
 		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
 			return err
@@ -186,7 +183,6 @@ func TestUnusableFiles(t *testing.T) {
 		}, "token counter is missing or invalid"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			t.Parallel()
 			path, err := c.make(t, file(t))
 			if err != nil {
 				t.Fatal(err)
@@ -235,7 +231,6 @@ func snapshot(t *testing.T, dir string) string {
 // A database of another program that is open elsewhere, with changes only in
 // its log, is left alone too.
 func TestForeignFileInUse(t *testing.T) {
-	t.Parallel()
 	path := file(t)
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -258,7 +253,6 @@ func TestForeignFileInUse(t *testing.T) {
 
 // Damage is reported as such, and at once, wherever it is met.
 func TestDamagedFile(t *testing.T) {
-	t.Parallel()
 	path := file(t)
 	b, err := sqlitelock.New(path, nil)
 	if err != nil {
@@ -298,7 +292,6 @@ func TestDamagedFile(t *testing.T) {
 // Damage done while the file is in use ends calls with an error, never with a
 // grant.
 func TestDamagedWhileInUse(t *testing.T) {
-	t.Parallel()
 	b := open(t, file(t), nil)
 	acquire(t, b, ask("k", "o"))
 	if err := b.Exec(t.Context(), "DROP TABLE holds"); err != nil {
@@ -312,7 +305,6 @@ func TestDamagedWhileInUse(t *testing.T) {
 
 // The permissions are tried by an ordinary user, as root may do everything.
 func TestPermissions(t *testing.T) {
-	t.Parallel()
 	for _, c := range []struct {
 		name string
 		make func(t *testing.T, path string) error
@@ -335,7 +327,6 @@ func TestPermissions(t *testing.T) {
 		}, "permission denied"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			t.Parallel()
 			dir := filepath.Join(worldDir(t), "folder")
 			if err := errors.Join(os.Mkdir(dir, 0o700), os.Chown(dir, nobody, nobody)); err != nil {
 				drivertest.Skip(t, "only root can try this: %v", err)
@@ -373,7 +364,6 @@ func tryOpen(t *testing.T, path string) (string, error) {
 }
 
 func TestReadOnlyFileSystem(t *testing.T) {
-	t.Parallel()
 	dir := mount(t, "size=1m")
 	path := filepath.Join(dir, "locks.db")
 	b, err := sqlitelock.New(path, nil)
@@ -408,7 +398,6 @@ func mount(t *testing.T, options string) string {
 
 // A full disk refuses what is new, certainly without effect.
 func TestDiskFull(t *testing.T) {
-	t.Parallel()
 	dir := mount(t, "size=400k")
 	b, err := sqlitelock.New(filepath.Join(dir, "locks.db"), nil)
 	if err != nil {
@@ -419,7 +408,6 @@ func TestDiskFull(t *testing.T) {
 }
 
 func TestRemoteFileSystems(t *testing.T) {
-	t.Parallel()
 	for _, magic := range []uint32{unix.NFS_SUPER_MAGIC, unix.CIFS_SUPER_MAGIC, unix.SMB2_SUPER_MAGIC, unix.CEPH_SUPER_MAGIC, unix.V9FS_MAGIC, unix.FUSE_SUPER_MAGIC} {
 		if sqlitelock.RemoteTypes[magic] == "" {
 			t.Errorf("%#x is not refused", magic)

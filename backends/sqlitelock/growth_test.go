@@ -12,7 +12,6 @@ import (
 // Released and abandoned locks leave nothing in the file for good, and the log
 // is written back: the file does not grow with use.
 func TestFileDoesNotGrow(t *testing.T) {
-	t.Parallel()
 	path := file(t)
 	b := open(t, path, nil)
 	cycles := 20_000

@@ -1,6 +1,7 @@
 package sqlitelock_test
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -11,12 +12,12 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/backends/sqlitelock"
+	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 // Eight processes take turns on one key.
 func TestProcessesExclude(t *testing.T) {
-	t.Parallel()
 	const processes, each = 8, 50
 	path := file(t)
 	var wg sync.WaitGroup
@@ -47,15 +48,27 @@ func TestProcessesExclude(t *testing.T) {
 	}
 }
 
+// acquireAfterExpiry polls for a key. A request sent after expiry must succeed.
+func acquireAfterExpiry(t *testing.T, b *sqlitelock.Backend, key string, expiry time.Time) driver.Lease {
+	t.Helper()
+	for ; ; time.Sleep(10 * time.Millisecond) {
+		sent := time.Now()
+		lease, err := b.Acquire(t.Context(), ask(key, "next"))
+		if err == nil {
+			return lease
+		}
+		if !errors.Is(err, driver.ErrHeld) || sent.After(expiry) {
+			t.Fatalf("Acquire(%q), %v after the expiry: %v", key, sent.Sub(expiry), err)
+		}
+	}
+}
+
 // A holder that is killed keeps the key for the rest of its TTL, not longer
-// and not shorter, and its death leaves no lock on the file. The test times a
-// real lease, so it does not run beside those that saturate the process.
+// and not shorter, and its death leaves no lock on the file.
 func TestHolderIsKilled(t *testing.T) {
 	const ttl = time.Second
 	path := file(t)
 	b := open(t, path, childOptions)
-	w := newWaiter(t.Context(), b, "m")
-	defer w.close()
 	before := time.Now()
 	holder := start(t, "hold", path, "k", ttl.String())
 	token, err := strconv.ParseInt(holder.line(t), 10, 64)
@@ -64,16 +77,14 @@ func TestHolderIsKilled(t *testing.T) {
 	}
 	after := time.Now() // the lease began between before and after
 	holder.kill()
-	held := refused(t, b, try("k", "early"))
-	if held.Holder != "holder" || held.Token != token {
-		t.Fatalf("%+v", held)
+	for _, held := range inspect(t, b, "k").Holders {
+		if held.Owner != "holder" || held.Token != token {
+			t.Fatalf("%+v", held)
+		}
 	}
-	lease, err := w.lock(t.Context(), ask("k", "next"), nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if now := time.Now(); now.Before(before.Add(ttl)) || now.After(after.Add(ttl+time.Second)) {
-		t.Fatalf("granted %v after the holder's grant", now.Sub(after))
+	lease := acquireAfterExpiry(t, b, "k", after.Add(ttl))
+	if took := time.Since(before); took < ttl {
+		t.Fatalf("granted %v after the holder started", took)
 	}
 	if lease.Token <= token {
 		t.Fatalf("token %d follows %d", lease.Token, token)
@@ -83,11 +94,8 @@ func TestHolderIsKilled(t *testing.T) {
 // Waiters that are killed delay those behind them by one liveness window in
 // all, not by one each.
 func TestWaitersAreKilled(t *testing.T) {
-	t.Parallel()
-	path := file(t)
-	b := open(t, path, childOptions)
-	w := newWaiter(t.Context(), b, "m")
-	defer w.close()
+	path, clock := file(t), newFakeClock("boot")
+	b := openAt(t, path, clock)
 	lease := acquire(t, b, ask("k", "first"))
 	var dead []*child
 	for i := range 3 {
@@ -97,32 +105,21 @@ func TestWaitersAreKilled(t *testing.T) {
 		}
 		dead = append(dead, c)
 	}
-	queued := make(chan struct{})
-	granted := make(chan error, 1)
-	go func() {
-		_, err := w.lock(t.Context(), ask("k", "live"), func() { close(queued) })
-		granted <- err
-	}()
-	<-queued
+	refused(t, b, ask("k", "live"))
 	if got := owners(inspect(t, b, "k")); got != "first / dead0 dead1 dead2 live" {
 		t.Fatal(got)
 	}
 	for _, c := range dead {
 		c.kill()
 	}
-	started := time.Now()
 	release(t, b, lease)
-	if err := <-granted; err != nil {
-		t.Fatal(err)
-	}
-	if took := time.Since(started); took > childWindow+time.Second/2 {
-		t.Fatalf("the dead cost %v, the window is %v", took, childWindow)
-	}
+	refused(t, b, ask("k", "live"))
+	clock.advance(childWindow)
+	acquire(t, b, ask("k", "live"))
 }
 
 // Fifty waiters, on five backends, are served in the order in which they came.
 func TestFiftyWaitersInOrder(t *testing.T) {
-	t.Parallel()
 	const backends, waiters = 5, 50
 	path := file(t)
 	// No ticket lapses, however slow the machine is.
@@ -169,7 +166,6 @@ func TestFiftyWaitersInOrder(t *testing.T) {
 // Processes that are killed in the middle of whatever they do leave a sound
 // file, no lock on it, and nothing that lasts.
 func TestKilledAtAnyMoment(t *testing.T) {
-	t.Parallel()
 	path := file(t)
 	rounds := 25
 	if testing.Short() || raceEnabled {
@@ -205,22 +201,14 @@ func TestKilledAtAnyMoment(t *testing.T) {
 	}
 	// Whatever the dead held or waited for lapses by itself.
 	b := open(t, path, childOptions)
+	expiry := time.Now().Add(childWindow)
 	for i := range 5 {
-		w := newWaiter(t.Context(), b, fmt.Sprint("m", i))
-		lease, err := w.lock(timeout(t, childWindow+time.Second), ask(fmt.Sprint("churn", i), "o"), nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		release(t, b, lease)
-		if err := w.close(); err != nil {
-			t.Fatal(err)
-		}
+		release(t, b, acquireAfterExpiry(t, b, fmt.Sprint("churn", i), expiry))
 	}
 }
 
 // Many processes that make the same file at the same time make one.
 func TestProcessesCreateTogether(t *testing.T) {
-	t.Parallel()
 	for range 3 {
 		path := filepath.Join(t.TempDir(), "a", "b", "locks.db")
 		var wg sync.WaitGroup
@@ -240,7 +228,6 @@ func TestProcessesCreateTogether(t *testing.T) {
 // finds the file busy when it asks for them, waits; it does not say that they
 // are missing.
 func TestTablesMadeMeanwhile(t *testing.T) {
-	t.Parallel()
 	path := file(t)
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -274,7 +261,6 @@ func TestTablesMadeMeanwhile(t *testing.T) {
 
 // Many who open a new file at once all find it in order.
 func TestNewFileTogether(t *testing.T) {
-	t.Parallel()
 	for range longtest.Pick(8, 30) {
 		path := file(t)
 		var wg sync.WaitGroup

@@ -15,10 +15,8 @@ import (
 // After a reboot, nobody may be granted a key earlier than a TTL after it was
 // last renewed, whatever the clock of the new boot shows.
 func TestReboot(t *testing.T) {
-	t.Parallel()
 	for _, ahead := range []time.Duration{-50 * time.Minute, 0, 24 * time.Hour} {
 		t.Run(ahead.String(), func(t *testing.T) {
-			t.Parallel()
 			path := file(t)
 			before := newFakeClock("first boot")
 			old := openAt(t, path, before)
@@ -71,7 +69,6 @@ func TestReboot(t *testing.T) {
 // A grant that was handed over and never confirmed is no more than that after
 // a reboot either.
 func TestRebootProvisional(t *testing.T) {
-	t.Parallel()
 	path := file(t)
 	old := openAt(t, path, newFakeClock("first boot"))
 	a := acquire(t, old, ask("k", "a"))
@@ -86,7 +83,6 @@ func TestRebootProvisional(t *testing.T) {
 // Tokens go on when a block of them is used up, and the ceiling is always
 // committed before.
 func TestTokenBlocks(t *testing.T) {
-	t.Parallel()
 	b := open(t, file(t), nil)
 	last := acquire(t, b, ask("k", "o"))
 	release(t, b, last)
@@ -127,7 +123,6 @@ func TestTokenBlocks(t *testing.T) {
 }
 
 func TestTokensRunOut(t *testing.T) {
-	t.Parallel()
 	b := open(t, file(t), nil)
 	if err := b.Exec(t.Context(), "UPDATE meta SET counter = 9007199254740990, ceiling = 9007199254740991"); err != nil {
 		t.Fatal(err)
@@ -142,7 +137,6 @@ func TestTokensRunOut(t *testing.T) {
 // as its counter begins at the wall clock; who still has the old one open gets
 // nothing from it any more.
 func TestFileDeletedOrReplaced(t *testing.T) {
-	t.Parallel()
 	path := file(t)
 	start := time.Now().UnixMicro()
 	old := open(t, path, nil)
@@ -175,10 +169,8 @@ func TestFileDeletedOrReplaced(t *testing.T) {
 // Whoever opens the file after a part of its log has been deleted no longer
 // sees what the others write, so these must stop.
 func TestLogDeleted(t *testing.T) {
-	t.Parallel()
 	for _, suffix := range []string{"-wal", "-shm"} {
 		t.Run(suffix, func(t *testing.T) {
-			t.Parallel()
 			path := file(t)
 			old := open(t, path, nil)
 			lease := acquire(t, old, ask("k", "a"))
@@ -206,7 +198,6 @@ func TestLogDeleted(t *testing.T) {
 // file as it was any time before, since the last reservation, gives higher
 // ones than those given meanwhile.
 func TestPowerFailure(t *testing.T) {
-	t.Parallel()
 	path, copied := file(t), file(t)
 	b := open(t, path, nil)
 	acquire(t, b, ask("before", "o"))

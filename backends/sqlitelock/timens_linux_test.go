@@ -17,7 +17,6 @@ const timeNamespaceFile = "DLM_SQLITELOCK_TEST_TIMENS"
 // Processes in different time namespaces, such as containers, share one file and
 // agree on when a lease ends.
 func TestTimeNamespaces(t *testing.T) {
-	t.Parallel()
 	path, child := os.LookupEnv(timeNamespaceFile)
 	if !child {
 		path = filepath.Join(t.TempDir(), "locks.db")

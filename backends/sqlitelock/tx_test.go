@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/go-dlm/dlm/backends/sqlitelock"
@@ -24,7 +25,6 @@ func everyCall(ctx context.Context, b *sqlitelock.Backend, lease driver.Lease, e
 }
 
 func TestContextDone(t *testing.T) {
-	t.Parallel()
 	b := open(t, file(t), nil)
 	lease := acquire(t, b, ask("k", "o"))
 	ctx, cancel := context.WithCancel(t.Context())
@@ -48,7 +48,10 @@ func TestContextDone(t *testing.T) {
 // While somebody keeps the file locked, calls wait for as long as their
 // context lasts, and reading goes on.
 func TestFileLockedByOthers(t *testing.T) {
-	t.Parallel()
+	synctest.Test(t, testFileLockedByOthers)
+}
+
+func testFileLockedByOthers(t *testing.T) {
 	path := file(t)
 	b := open(t, path, nil)
 	lease := acquire(t, b, ask("k", "o"))
@@ -74,6 +77,7 @@ func TestFileLockedByOthers(t *testing.T) {
 	// Whoever waits gets on once the lock has gone.
 	done := make(chan error)
 	go func() { done <- b.Release(t.Context(), lease) }()
+	synctest.Wait()
 	if _, err := conn.ExecContext(t.Context(), "ROLLBACK"); err != nil {
 		t.Fatal(err)
 	}
@@ -83,7 +87,6 @@ func TestFileLockedByOthers(t *testing.T) {
 }
 
 func TestCloseWhileLockedByOthers(t *testing.T) {
-	t.Parallel()
 	path := file(t)
 	b := open(t, path, nil)
 	conn, err := raw(t, path).Conn(t.Context())
@@ -119,7 +122,10 @@ func timeout(t testing.TB, d time.Duration) context.Context {
 // middle of its transaction. Its outcome is then unknown, and withdrawing it
 // is what settles it.
 func TestDiskHangs(t *testing.T) {
-	t.Parallel()
+	synctest.Test(t, testDiskHangs)
+}
+
+func testDiskHangs(t *testing.T) {
 	var hang atomic.Pointer[chan struct{}]
 	clock := sqlitelock.NewClock("boot", func() (int64, error) {
 		if c := hang.Load(); c != nil {
@@ -147,8 +153,8 @@ func TestDiskHangs(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	})
-	if took := time.Since(started); took > 5*time.Second {
-		t.Errorf("the calls took %v", took)
+	if took := time.Since(started); took != 140*time.Millisecond {
+		t.Errorf("the calls took %v, want both timeouts and 100ms for the running statement", took)
 	}
 	hang.Store(nil)
 	close(stuck)
@@ -161,7 +167,6 @@ func TestDiskHangs(t *testing.T) {
 
 // A clock that cannot be read ends the call; it never counts as the time zero.
 func TestClockFails(t *testing.T) {
-	t.Parallel()
 	var broken atomic.Bool
 	b, err := sqlitelock.Open(file(t), nil, sqlitelock.NewClock("boot", func() (int64, error) {
 		if broken.Load() {
@@ -187,7 +192,6 @@ func TestClockFails(t *testing.T) {
 // A request that is cancelled at any moment either holds the lock and says so,
 // or leaves nothing that is not withdrawn.
 func TestCancelledAtAnyMoment(t *testing.T) {
-	t.Parallel()
 	path := file(t)
 	a, b := open(t, path, nil), open(t, path, nil)
 	for i := range 300 {
@@ -214,7 +218,6 @@ func TestCancelledAtAnyMoment(t *testing.T) {
 // A full file refuses what is new, certainly without effect, and is well again
 // once there is room.
 func TestFull(t *testing.T) {
-	t.Parallel()
 	b := open(t, file(t), nil)
 	pages, err := b.Number(t.Context(), "PRAGMA page_count")
 	if err != nil {
@@ -262,7 +265,6 @@ func fill(t *testing.T, b *sqlitelock.Backend, limit func() error) {
 // Many goroutines, several backends, one key: no two hold it at once, and
 // tokens rise in the order of the grants.
 func TestExclusion(t *testing.T) {
-	t.Parallel()
 	path := file(t)
 	var (
 		wg     sync.WaitGroup

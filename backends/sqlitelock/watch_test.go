@@ -35,7 +35,7 @@ func next(t *testing.T, events <-chan driver.Event) driver.Event {
 	select {
 	case e := <-events:
 		return e
-	case <-time.After(10 * time.Second):
+	case <-time.After(time.Minute):
 		t.Fatal("no event")
 		panic("unreachable")
 	}
@@ -44,9 +44,8 @@ func next(t *testing.T, events <-chan driver.Event) driver.Event {
 // The release of another backend on the same file, as of another process,
 // reaches the waiter's manager, and no other.
 func TestGrantIsAnnounced(t *testing.T) {
-	t.Parallel()
-	path := file(t)
-	a, b := open(t, path, nil), open(t, path, nil)
+	path, clock := file(t), newFakeClock("boot")
+	a, b := openAt(t, path, clock), openAt(t, path, clock)
 	events := listen(t, b, "m")
 	others := listen(t, b, "other")
 	lease := acquire(t, a, ask("k", "a"))
@@ -78,8 +77,7 @@ func TestGrantIsAnnounced(t *testing.T) {
 // A grant is announced once, however often the file changes before it is
 // confirmed.
 func TestGrantIsAnnouncedOnce(t *testing.T) {
-	t.Parallel()
-	b := open(t, file(t), nil)
+	b := openAt(t, file(t), newFakeClock("boot"))
 	events := listen(t, b, "m")
 	lease := acquire(t, b, ask("k", "a"))
 	refused(t, b, ask("k", "b"))
@@ -98,8 +96,7 @@ func TestGrantIsAnnouncedOnce(t *testing.T) {
 
 // A grant made before anybody listened is announced too.
 func TestGrantBeforeListening(t *testing.T) {
-	t.Parallel()
-	b := open(t, file(t), nil)
+	b := openAt(t, file(t), newFakeClock("boot"))
 	lease := acquire(t, b, ask("k", "a"))
 	refused(t, b, ask("k", "b"))
 	release(t, b, lease)
@@ -110,7 +107,6 @@ func TestGrantBeforeListening(t *testing.T) {
 
 // What is kept in memory for a waiter goes with the waiter, however it goes.
 func TestWatchedTicketsDoNotPileUp(t *testing.T) {
-	t.Parallel()
 	b := open(t, file(t), &sqlitelock.Options{LivenessWindow: 100 * time.Millisecond})
 	listen(t, b, "m")
 	acquire(t, b, ask("k", "a"))
@@ -125,14 +121,13 @@ func TestWatchedTicketsDoNotPileUp(t *testing.T) {
 		refused(t, b, ask("k", fmt.Sprint("dead", i)))
 	}
 	for start := time.Now(); b.Waiting() != 0; time.Sleep(time.Millisecond) {
-		if time.Since(start) > 10*time.Second {
+		if time.Since(start) > time.Minute {
 			t.Fatalf("%d dead tickets are still watched for", b.Waiting())
 		}
 	}
 }
 
 func TestListenEnds(t *testing.T) {
-	t.Parallel()
 	b, err := sqlitelock.New(file(t), nil)
 	if err != nil {
 		t.Fatal(err)
