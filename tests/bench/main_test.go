@@ -11,7 +11,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/go-dlm/dlm/backends/redislock"
 	"github.com/go-dlm/dlm/driver/drivertest"
 	"github.com/go-dlm/dlm/internal/longtest"
 )
@@ -20,6 +22,7 @@ import (
 // for each measurement.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == childCommand {
+		quorumOptions = &redislock.QuorumOptions{NodeTimeout: 5 * time.Second} // for busy machines
 		ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 		defer stop()
 		os.Exit(Main(ctx, os.Args[1:], os.Stdout, os.Stderr))

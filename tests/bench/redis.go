@@ -178,9 +178,12 @@ func newRedisManager(_ context.Context, cfg openConfig) (*dlm.Manager, error) {
 	return redislock.NewLockManager(newRedisClient(cfg.addrs[0], poolSize), nil, nil)
 }
 
+// quorumOptions is nil, for the defaults, except in tests.
+var quorumOptions *redislock.QuorumOptions
+
 // newQuorumManager returns a manager that needs a majority of the servers.
 func newQuorumManager(_ context.Context, cfg openConfig) (*dlm.Manager, error) {
-	return redislock.NewQuorumLockManager(newRedisClients(cfg.addrs), nil, nil)
+	return redislock.NewQuorumLockManager(newRedisClients(cfg.addrs), nil, quorumOptions)
 }
 
 func flushRedis(ctx context.Context, list []server) error {
