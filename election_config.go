@@ -1,0 +1,114 @@
+package dlm
+
+import "time"
+
+// ElectionConfig configures a [LeaderElection]. A nil *ElectionConfig means the
+// defaults, and so does the zero value of each field. It is copied.
+type ElectionConfig struct {
+	// TTL is how long the others wait for a leader that died or was cut off. It
+	// must be between [MinTTL] and [MaxTTL], and longer than the manager's
+	// renewal interval. The store may raise it to its floor. Defaults to 15s.
+	TTL time.Duration
+	// Grace is how long before the end of the lease the context of OnElected
+	// ends if the lease cannot be renewed, so that the work can stop before
+	// anyone else may lead. It must be below the TTL less the drift margin (see
+	// [Lock.Deadline]) and one and a half renewal intervals. Leases that are
+	// shorter than the TTL have a shorter one, half of what their renewal
+	// leaves: after a hand-over until the first renewal, and on stores whose
+	// sessions are shorter. Negative means none: the context then ends with
+	// the lease. Defaults to a fifth of the TTL, or less if the renewal
+	// interval leaves less.
+	Grace time.Duration
+	// RetryInterval is the pause after a failed campaign, which is one that the
+	// manager's own retries (see [LockConfig]) did not save. It doubles with
+	// every further failure up to MaxRetryInterval, and each pause is cut at
+	// random by up to a half. Defaults to 100ms, or to MaxRetryInterval if that
+	// is shorter.
+	RetryInterval time.Duration
+	// MaxRetryInterval must not be below RetryInterval. Defaults to 5s, or to
+	// RetryInterval if that is longer.
+	MaxRetryInterval time.Duration
+	// PollInterval is how often Watch asks the store. Defaults to 1s.
+	PollInterval time.Duration
+}
+
+const (
+	defaultElectionTTL      = 15 * time.Second
+	defaultElectionRetry    = 100 * time.Millisecond
+	defaultElectionMaxRetry = 5 * time.Second
+	defaultElectionPoll     = time.Second
+)
+
+// withDefaults checks the configuration and fills in the defaults. It also returns
+// by how much a renewal may be late.
+func (c *ElectionConfig) withDefaults(m OptionsManager) (cfg ElectionConfig, late time.Duration, err error) {
+	if c != nil {
+		cfg = *c
+	}
+	for _, f := range []struct {
+		name  string
+		value time.Duration
+	}{
+		{"TTL", cfg.TTL},
+		{"RetryInterval", cfg.RetryInterval},
+		{"MaxRetryInterval", cfg.MaxRetryInterval},
+		{"PollInterval", cfg.PollInterval},
+	} {
+		if f.value != 0 && (f.value < MinTTL || f.value > MaxTTL) {
+			return cfg, 0, invalidf("ElectionConfig.%s is %v, must be 0 or between %v and %v", f.name, f.value, MinTTL, MaxTTL)
+		}
+	}
+	if cfg.TTL == 0 {
+		cfg.TTL = defaultElectionTTL
+	}
+	ttl := max(cfg.TTL, m.Properties().MinTTL)
+	interval := ttl / 3
+	if mgr, ok := m.(*Manager); ok {
+		interval = mgr.interval(ttl)
+	}
+	lasts := ttl - driftMargin(ttl)
+	if interval >= lasts {
+		return cfg, 0, invalidf("ElectionConfig.TTL is %v, which must exceed LockConfig.RenewInterval, %v, and the drift margin, %v",
+			ttl, interval, driftMargin(ttl))
+	}
+	late = interval / 2
+	limit := lasts - interval - late
+	switch {
+	case cfg.Grace < 0:
+		cfg.Grace = 0
+	case cfg.Grace == 0:
+		cfg.Grace = max(min(ttl/5, limit/2), 0)
+	case cfg.Grace >= limit:
+		return cfg, 0, invalidf("ElectionConfig.Grace is %v, must be below %v for a TTL of %v that is renewed every %v",
+			cfg.Grace, max(limit, 0), ttl, interval)
+	}
+	switch {
+	case cfg.RetryInterval == 0 && cfg.MaxRetryInterval == 0:
+		cfg.RetryInterval, cfg.MaxRetryInterval = defaultElectionRetry, defaultElectionMaxRetry
+	case cfg.RetryInterval == 0:
+		cfg.RetryInterval = min(defaultElectionRetry, cfg.MaxRetryInterval)
+	case cfg.MaxRetryInterval == 0:
+		cfg.MaxRetryInterval = max(defaultElectionMaxRetry, cfg.RetryInterval)
+	case cfg.MaxRetryInterval < cfg.RetryInterval:
+		return cfg, 0, invalidf("ElectionConfig.MaxRetryInterval is %v, must be at least RetryInterval, %v",
+			cfg.MaxRetryInterval, cfg.RetryInterval)
+	}
+	if mgr, ok := m.(*Manager); ok {
+		if err := mgr.cfg.checkTerm(cfg.Grace); err != nil {
+			return cfg, 0, err
+		}
+	}
+	if cfg.PollInterval == 0 {
+		cfg.PollInterval = defaultElectionPoll
+	}
+	return cfg, late, nil
+}
+
+// backoff is the pause after a number of failed campaigns in a row.
+func (c *ElectionConfig) backoff(failures int) time.Duration {
+	pause := c.RetryInterval
+	for ; failures > 1 && pause < c.MaxRetryInterval; failures-- {
+		pause = min(2*pause, c.MaxRetryInterval)
+	}
+	return jitter(pause)
+}

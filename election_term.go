@@ -1,0 +1,171 @@
+package dlm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+)
+
+// overrunTimeout is how long work may run after a loss before OnOverrun is called.
+const overrunTimeout = 100 * time.Millisecond
+
+// term is the time for which a node leads.
+type term struct {
+	run    *electionRun
+	lock   *Lock
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	over   chan struct{} // closed when the leadership has been given up, or lost
+	err    error         // of the release; set before over is closed
+}
+
+// termKey finds the term of an election that a context belongs to.
+type termKey struct{ e *LeaderElection }
+
+// errLeaseEnds is why a term ends before its lease.
+var errLeaseEnds = fmt.Errorf("%w: the lease of the leader was not renewed in time, or may not be renewed any longer", ErrLost)
+
+// lead is one term. It returns when nothing of it runs any more, with the error
+// of the release, and says whether the term has ended because that was asked for.
+func (e *LeaderElection) lead(ctx context.Context, lock *Lock, cb *ElectionCallbacks) (asked bool, err error) {
+	if lock.g != nil { // of another manager than the one that was checked
+		if err := lock.g.m.cfg.checkTerm(e.cfg.Grace); err != nil {
+			return false, errors.Join(err, e.giveUp(lock))
+		}
+	}
+	t := &term{lock: lock, over: make(chan struct{})}
+	ctx, t.cancel = context.WithCancelCause(ctx)
+	defer t.cancel(nil)
+	t.ctx = lock.Context(context.WithValue(ctx, termKey{e}, t))
+	if t.ctx.Err() != nil || lock.enterSection() != nil {
+		return false, e.giveUp(lock) // it was over before it began
+	}
+	defer lock.exitSection()
+	e.setTerm(t)
+	defer e.setTerm(nil)
+
+	worked, concluded := make(chan struct{}), make(chan struct{})
+	var panicked any
+	go func() {
+		defer close(concluded)
+		panicked = e.conclude(t, cb, worked)
+	}()
+	defer func() {
+		<-concluded
+		if panicked != nil {
+			panic(panicked)
+		}
+		asked, err = !errors.Is(context.Cause(t.ctx), ErrLost), t.err
+	}()
+	func() {
+		defer close(worked)
+		if cb.OnElected == nil {
+			return
+		}
+		panics := true
+		defer func() {
+			if panics {
+				t.cancel(nil)
+			}
+		}()
+		cb.OnElected(t.ctx, lock.Token)
+		panics = false
+	}()
+	<-t.ctx.Done()
+	return false, nil // for what it is see above
+}
+
+// conclude ends a term: it waits for the end of its context, and of the work,
+// calls OnLost and gives the leadership up. It returns what a callback panicked
+// with.
+func (e *LeaderElection) conclude(t *term, cb *ElectionCallbacks, worked <-chan struct{}) (panicked any) {
+	e.watchLease(t)
+	overrun := false
+	select {
+	case <-worked:
+	case <-t.lock.Done():
+		timeout := time.NewTimer(overrunTimeout)
+		select {
+		case <-worked:
+		case <-timeout.C:
+			overrun = true
+		}
+		timeout.Stop()
+	}
+	notified := make(chan struct{})
+	go func() {
+		defer close(notified)
+		defer func() { panicked = recover() }()
+		if overrun && cb.OnOverrun != nil {
+			cb.OnOverrun(t.lock.Token)
+		}
+		if cb.OnLost != nil {
+			cb.OnLost(t.lock.Token)
+		}
+	}()
+	timer := time.NewTimer(t.lock.TTL)
+	defer timer.Stop()
+	select {
+	case <-notified:
+	case <-timer.C: // a callback that hangs must not hold up the others
+	case <-t.lock.Done():
+	}
+	t.err = e.giveUp(t.lock)
+	close(t.over)
+	<-notified
+	return panicked
+}
+
+// watchLease waits for the end of the term's context, which it ends if the lease
+// was not renewed in time.
+func (e *LeaderElection) watchLease(t *term) {
+	if e.cfg.Grace == 0 {
+		<-t.ctx.Done()
+		return
+	}
+	// A renewal that has succeeded plans the next, also where the deadline is that
+	// of a session which was kept alive before.
+	known, plan := instant(-1), instant(-1)
+	for t.ctx.Err() == nil {
+		deadline, slack, now := t.lock.lease()
+		if deadline == known && slack == plan {
+			t.cancel(errLeaseEnds)
+			return
+		}
+		known, plan = deadline, slack
+		sleep(t.ctx, t.ctx, deadline-min(e.cfg.Grace, max(slack-e.late, slack/2))-now)
+	}
+}
+
+// giveUp releases the lock of a leader. That it was lost is no error here: the
+// context of the term says so.
+func (e *LeaderElection) giveUp(lock *Lock) error {
+	ctx, cancel := context.WithTimeout(context.Background(), releaseTimeout)
+	defer cancel()
+	err := e.m.ReleaseLock(ctx, lock)
+	if errors.Is(err, ErrLost) {
+		return nil
+	}
+	return err
+}
+
+func (e *LeaderElection) setTerm(t *term) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if t != nil {
+		t.run = e.run
+	}
+	e.term = t
+}
+
+// leading returns the present term, or nil if the node does not lead.
+func (e *LeaderElection) leading() *term {
+	e.mu.Lock()
+	t := e.term
+	e.mu.Unlock()
+	if t == nil || t.ctx.Err() != nil {
+		return nil
+	}
+	return t
+}
