@@ -3,6 +3,7 @@ package events
 
 import (
 	"context"
+	"slices"
 	"sync"
 
 	"github.com/go-dlm/dlm/driver"
@@ -15,7 +16,17 @@ import (
 type Hub struct {
 	mu            sync.Mutex
 	subscriptions map[string]*Subscription
+	missed        []missedLoss // oldest first
 	closed        bool
+}
+
+// maxMissed bounds the losses kept for managers that may never subscribe. A
+// holder learns of a dropped one when it renews.
+const maxMissed = 1024
+
+type missedLoss struct {
+	manager string
+	event   driver.Event
 }
 
 // Subscription is the event queue of one [driver.Notifier.Listen] call.
@@ -59,12 +70,19 @@ func (h *Hub) Listening(manager string) bool {
 	return h.subscriptions[manager] != nil
 }
 
-// Send queues an event, or drops it if the manager has no subscription.
+// Send queues an event. Without a subscription, a loss is kept until the next
+// EventUp, because a manager subscribes only after its first grant. Other events
+// are dropped: waiters poll on EventUp.
 func (h *Hub) Send(manager string, event driver.Event) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if s := h.subscriptions[manager]; s != nil {
 		s.push(event)
+	} else if event.Kind == driver.EventLost {
+		if len(h.missed) == maxMissed {
+			h.missed = h.missed[1:]
+		}
+		h.missed = append(h.missed, missedLoss{manager, event})
 	}
 }
 
@@ -97,6 +115,15 @@ func (h *Hub) Close() {
 
 func (s *Subscription) push(event driver.Event) {
 	s.queue = append(s.queue, event)
+	if event.Kind == driver.EventUp {
+		s.hub.missed = slices.DeleteFunc(s.hub.missed, func(loss missedLoss) bool {
+			if loss.manager != s.manager {
+				return false
+			}
+			s.queue = append(s.queue, loss.event)
+			return true
+		})
+	}
 	task.Signal(s.ready)
 }
 
