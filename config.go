@@ -25,7 +25,7 @@ type LockConfig struct {
 	// RenewInterval is the time from one successful renewal of a lock to the
 	// next. It must be below the lock's TTL less the drift margin (see
 	// [Lock.Deadline]), which is checked when the lock is asked for. Defaults
-	// to a third of each lock's TTL.
+	// to a third of each lock's TTL, or half the time to its deadline if that is less.
 	RenewInterval time.Duration
 	// RetryInterval is the pause after the first failed call to the store; it
 	// doubles with every further failure up to 2s (or up to RetryInterval if

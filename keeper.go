@@ -481,8 +481,14 @@ func (m *Manager) planRenewal(g *grant, start, now instant) {
 	interval := m.interval(g.lease.TTL)
 	g.renewAt = start + interval - rand.N(interval/10+1)
 	// A grant can have less than its TTL to live: it was handed over, or its
-	// session is older.
-	if left := g.deadline - now; g.renewAt > now+left/10*9 {
+	// session is older. Half of the rest is then left for retries, unless the
+	// user chose an interval that still fits.
+	left := g.deadline - now
+	latest := now + left/2
+	if m.cfg.RenewInterval != 0 {
+		latest = now + left/10*9
+	}
+	if g.renewAt > latest {
 		g.renewAt = now + left/2
 	}
 	g.slack = g.deadline - g.renewAt

@@ -72,3 +72,20 @@ func TestAutoRenewOffOutlastsShortSession(t *testing.T) {
 		})
 	}
 }
+
+// A third of this TTL is nearly all that the session proves. A renewal planned
+// that late could not be retried.
+func TestShortSessionLeavesTimeToRetryRenewal(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		m := openVia(t, memlock.NewStore(), nil, shortSessions)
+		l := m.lock(t, "k", 51*time.Second)
+		time.Sleep(15 * time.Second)
+		outage := m.Inject(drivertest.Fault{Kind: drivertest.Refuse, Op: drivertest.OpExtend})
+		time.Sleep(5 * time.Second)
+		outage.Remove()
+		time.Sleep(time.Minute)
+		if err := l.Err(); err != nil {
+			t.Errorf("after an outage of 5s: %v", err)
+		}
+	})
+}
