@@ -42,7 +42,7 @@ func TestRedis(t *testing.T) {
 		open func(t *testing.T) store
 	}{
 		{"sentinel", func(t *testing.T) store {
-			return sentinelStore(servers.StartSentinel(t, nil), "?replicas=1&replica_timeout=2s")
+			return sentinelStore(servers.StartSentinel(t, &servers.SentinelConfig{DefaultTimeouts: true}), "?replicas=1&replica_timeout=2s")
 		}},
 		{"cluster", func(t *testing.T) store { return clusterStore(servers.StartCluster(t, 3, 0)) }},
 	} {
