@@ -34,9 +34,9 @@ func TestFailoverDetector(t *testing.T) {
 			t.Errorf("%d polls for a quick request", polls.Load())
 		}
 
-		var slow context.Context
+		slow, _ := d.watch(t.Context())
 		for range 20 {
-			slow, _ = d.watch(t.Context())
+			d.watch(t.Context())
 			time.Sleep(time.Millisecond)
 		}
 		if time.Sleep(50 * termPollInterval); slow.Err() != nil || polls.Load() > 50 {

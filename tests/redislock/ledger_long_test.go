@@ -61,10 +61,10 @@ type tenure struct {
 }
 
 func (t tenure) String() string {
-	return fmt.Sprintf("%q token %d from %s to %s (%s)", t.key, t.token, t.from.Format(clock), t.to.Format(clock), t.end)
+	return fmt.Sprintf("%q token %d from %s to %s (%s)", t.key, t.token, t.from.Format(timeLayout), t.to.Format(timeLayout), t.end)
 }
 
-const clock = "05.000000"
+const timeLayout = "05.000000"
 
 // hold holds a lock for a while and notes it.
 func (b *ledger) hold(t testing.TB, l *dlm.Lock, d time.Duration) {
