@@ -137,24 +137,6 @@ func longestWithoutFault(faults []Recovery, from, to time.Duration) time.Duratio
 	return max(longest, to-from)
 }
 
-// checkLeftovers checks that all keys became free after the workload had stopped.
-func (t *timeline) checkLeftovers() CheckResult {
-	c := CheckResult{Name: CheckLeftovers, Status: Pass}
-	reason := "the run ended first"
-	for _, e := range t.events(eventInspect) {
-		if e.Outcome != outcomeOK {
-			reason = e.Text
-			continue
-		}
-		for _, key := range e.Keys {
-			c.report(Fail, "%s still has a holder or waiter %v after the workload stopped", key, rounded(e.At-t.loadEnd))
-		}
-		return c
-	}
-	c.report(Unknown, "could not confirm that all keys are free: %s", reason)
-	return c
-}
-
 // checkProgress keeps a run that tested nothing, or whose client crashed, from passing.
 func (t *timeline) checkProgress() CheckResult {
 	c := CheckResult{Name: CheckProgress, Status: Pass}

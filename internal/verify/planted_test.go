@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -292,7 +293,7 @@ func TestLeftoversAreFoundBeforeClientsClose(t *testing.T) {
 			return leakedProbe{managerClient{m}}, err
 		}})
 		must(t, err)
-		if r := Check(run.Finish(t.Context())); r.Status(CheckLeftovers) != Fail {
+		if r := Check(run.Finish(t.Context())); r.Status(CheckLeftovers) != Fail || !strings.Contains(r.String(), "still has a holder") {
 			t.Errorf("want leftovers:\n%v", r)
 		}
 	})

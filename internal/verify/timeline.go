@@ -18,6 +18,7 @@ type acquisition struct {
 	kind             Kind
 	called, returned time.Duration
 	canceled         bool
+	failure          Outcome // of a call without a grant
 	token            int64
 	// used says that the lock was valid when the call returned. Its validity window
 	// is then from returned to validTo.
@@ -39,7 +40,7 @@ func (a *acquisition) String() string {
 func (a *acquisition) apply(e *Event) {
 	switch e.Type {
 	case eventFail:
-		a.returned, a.canceled = e.At, e.Canceled
+		a.returned, a.canceled, a.failure = e.At, e.Canceled, e.Outcome
 	case eventGrant:
 		a.returned, a.token, a.used = e.At, e.Token, e.Outcome == outcomeOK
 		a.validTo, a.deadline = e.At, e.Until
