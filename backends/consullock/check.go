@@ -9,6 +9,7 @@ import (
 
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/doctor"
+	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
 const (
@@ -188,10 +189,8 @@ func (b *Backend) probeSession(ctx context.Context) (sessionData, error) {
 		})
 	}
 	if s.ID != "" {
-		// The cleanup outlasts ctx by closeTimeout.
-		cleanup, stop := context.WithCancel(context.WithoutCancel(ctx))
+		cleanup, stop := task.CleanupContext(ctx, closeTimeout)
 		defer stop()
-		defer context.AfterFunc(ctx, func() { time.AfterFunc(closeTimeout, stop) })()
 		b.destroySession(cleanup, s.ID)
 	}
 	return s.Data, err

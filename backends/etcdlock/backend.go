@@ -15,6 +15,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/driver/flow"
 	"github.com/go-dlm/dlm/internal/backend/batch"
+	"github.com/go-dlm/dlm/internal/backend/events"
 	"github.com/go-dlm/dlm/internal/backend/sessionpool"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/backend/task"
@@ -46,7 +47,7 @@ type Backend struct {
 	purgedAt   int64             // revision of the latest such deletion
 	revision   int64             // the highest in any transaction or watch response
 	listeners  map[string]*listener
-	missed     map[string][]driver.Event // losses that await a manager's next Listen
+	missed     events.MissedLosses
 }
 
 var (
@@ -85,7 +86,7 @@ func newBackend(client *clientv3.Client, opts Options) *Backend {
 		client: client, opts: opts, name: rand.Text()[:nameLength], tasks: task.NewGroup(),
 		permitTries: flow.NewTurns(1), queueReads: flow.NewTurns(maxQueueReads),
 		entries: make(map[entryID]*entry), slots: make(map[string]*slots), dropping: make(map[ownedName]int),
-		listeners: make(map[string]*listener), missed: make(map[string][]driver.Event),
+		listeners: make(map[string]*listener),
 	}
 	b.failover = &failoverDetector{tasks: b.tasks, poll: b.pollTerm}
 	b.puts, b.deletes, b.sessions = newSender(b.commit), newSender(b.commit), b.newSessionPool()

@@ -128,10 +128,9 @@ func (l *listener) start() {
 	b := l.b
 	b.listeners[l.manager] = l
 	l.notify(driver.Event{Kind: driver.EventUp})
-	for _, e := range b.missed[l.manager] {
+	for _, e := range b.missed.Take(l.manager) {
 		l.notify(e)
 	}
-	delete(b.missed, l.manager)
 	for s := range b.sessions.All() {
 		l.watchSession(s)
 	}
@@ -154,16 +153,13 @@ func (l *listener) stop(cause error) {
 	l.newGrants = nil
 }
 
-// maxMissed bounds the losses kept for a manager. Renewals report any others.
-const maxMissed = 10_000
-
 // notifyLoss reports a loss, now or when the manager next listens: the outage that
 // ends a lease often breaks the watch stream too. The mutex is held.
 func (b *Backend) notifyLoss(manager string, e driver.Event) {
 	if l := b.listeners[manager]; l != nil {
 		l.notify(e)
-	} else if manager != "" && len(b.missed[manager]) < maxMissed {
-		b.missed[manager] = append(b.missed[manager], e)
+	} else if manager != "" {
+		b.missed.Add(manager, e)
 	}
 }
 

@@ -96,23 +96,9 @@ func readRefusal(req driver.Request, r *server.Reply) (err error) {
 	return cmp.Or(r.Err(), err)
 }
 
-// rollbackContext ends with parent, but not before minRollbackTime.
-func rollbackContext(parent context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancel(context.WithoutCancel(parent))
-	go func() {
-		defer cancel()
-		_ = task.Sleep(ctx, minRollbackTime) // the select sees the end of ctx
-		select {
-		case <-parent.Done():
-		case <-ctx.Done():
-		}
-	}()
-	return ctx, cancel
-}
-
 // rollBack releases leases even if ctx has ended.
 func (b *Backend) rollBack(ctx context.Context, leases ...driver.Lease) error {
-	ctx, cancel := rollbackContext(ctx)
+	ctx, cancel := task.CleanupContext(ctx, minRollbackTime)
 	defer cancel()
 	errs := make([]error, len(leases))
 	var wg sync.WaitGroup

@@ -3,7 +3,6 @@ package events
 
 import (
 	"context"
-	"slices"
 	"sync"
 
 	"github.com/go-dlm/dlm/driver"
@@ -16,17 +15,8 @@ import (
 type Hub struct {
 	mu            sync.Mutex
 	subscriptions map[string]*Subscription
-	missed        []missedLoss // oldest first
+	missed        MissedLosses
 	closed        bool
-}
-
-// maxMissed bounds the losses kept for managers that may never subscribe. A
-// holder learns of a dropped one when it renews.
-const maxMissed = 1024
-
-type missedLoss struct {
-	manager string
-	event   driver.Event
 }
 
 // Subscription is the event queue of one [driver.Notifier.Listen] call.
@@ -79,10 +69,7 @@ func (h *Hub) Send(manager string, event driver.Event) {
 	if s := h.subscriptions[manager]; s != nil {
 		s.push(event)
 	} else if event.Kind == driver.EventLost {
-		if len(h.missed) == maxMissed {
-			h.missed = h.missed[1:]
-		}
-		h.missed = append(h.missed, missedLoss{manager, event})
+		h.missed.Add(manager, event)
 	}
 }
 
@@ -116,13 +103,7 @@ func (h *Hub) Close() {
 func (s *Subscription) push(event driver.Event) {
 	s.queue = append(s.queue, event)
 	if event.Kind == driver.EventUp {
-		s.hub.missed = slices.DeleteFunc(s.hub.missed, func(loss missedLoss) bool {
-			if loss.manager != s.manager {
-				return false
-			}
-			s.queue = append(s.queue, loss.event)
-			return true
-		})
+		s.queue = append(s.queue, s.hub.missed.Take(s.manager)...)
 	}
 	task.Signal(s.ready)
 }

@@ -73,10 +73,10 @@ func TestLossWaitsForASubscription(t *testing.T) {
 
 func TestOnlyTheLatestMissedLossesAreKept(t *testing.T) {
 	var hub events.Hub
-	for token := range int64(3000) {
+	for token := range int64(12_000) {
 		hub.Send("m", events.Lost("k", "o", token+1, driver.ReasonGone))
 	}
-	if got := missedTokens(t, &hub, "m"); len(got) != 1024 || got[1023] != 3000 {
-		t.Errorf("got %d losses, want the last 1024", len(got))
+	if got := missedTokens(t, &hub, "m"); len(got) != 10_000 || got[9_999] != 12_000 {
+		t.Errorf("got %d losses, want the last 10,000", len(got))
 	}
 }

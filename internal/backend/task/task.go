@@ -59,6 +59,20 @@ func Sleep(ctx context.Context, d time.Duration) error {
 	return ctx.Err()
 }
 
+// CleanupContext returns a context that ends with parent, but not before minimum.
+func CleanupContext(parent context.Context, minimum time.Duration) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(parent))
+	go func() {
+		defer cancel()
+		_ = Sleep(ctx, minimum) // the select sees the end of ctx
+		select {
+		case <-parent.Done():
+		case <-ctx.Done():
+		}
+	}()
+	return ctx, cancel
+}
+
 // Backoff returns the pause after consecutive failures. It doubles from 25 ms
 // to one second, with 50 % jitter.
 func Backoff(failures int) time.Duration {
