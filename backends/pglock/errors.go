@@ -8,9 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"strings"
-	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
@@ -243,10 +241,7 @@ func contextError(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	// The timeout of a connection attempt can be a moment earlier than that of
-	// the context that it was made of.
-	timeout, ok := errors.AsType[net.Error](err)
-	if deadline, bounded := ctx.Deadline(); ok && timeout.Timeout() && bounded && time.Until(deadline) < 20*time.Millisecond {
+	if storeerr.HitDeadline(ctx, err) {
 		return fmt.Errorf("%w: %w", context.DeadlineExceeded, err)
 	}
 	return nil

@@ -203,6 +203,17 @@ func TestNewerFormatBlocks(t *testing.T) {
 	})
 }
 
+// callsOn returns one call of each kind for a lease on the key "k".
+func callsOn(b inspectable, lease driver.Lease) map[string]func(context.Context) error {
+	return map[string]func(context.Context) error{
+		"Acquire": func(ctx context.Context) error { _, err := b.Acquire(ctx, request("k", "b", time.Minute)); return err },
+		"Extend":  func(ctx context.Context) error { return renew(ctx, b, lease) },
+		"Release": func(ctx context.Context) error { return b.Release(ctx, lease) },
+		"Inspect": func(ctx context.Context) error { _, err := b.Inspect(ctx, "k"); return err },
+		"List":    func(ctx context.Context) error { _, err := b.List(ctx, "", "", 0); return err },
+	}
+}
+
 func TestHungServerIsUnreachable(t *testing.T) {
 	t.Parallel()
 	onBothBackends(t, nil, func(t *testing.T, nodes []*servers.Redis) {
@@ -215,13 +226,7 @@ func TestHungServerIsUnreachable(t *testing.T) {
 		}
 		var wg sync.WaitGroup
 		for _, b := range []inspectable{used, fresh} {
-			for name, call := range map[string]func(context.Context) error{
-				"Acquire": func(ctx context.Context) error { _, err := b.Acquire(ctx, request("k", "b", time.Minute)); return err },
-				"Extend":  func(ctx context.Context) error { return renew(ctx, b, lease) },
-				"Release": func(ctx context.Context) error { return b.Release(ctx, lease) },
-				"Inspect": func(ctx context.Context) error { _, err := b.Inspect(ctx, "k"); return err },
-				"List":    func(ctx context.Context) error { _, err := b.List(ctx, "", "", 0); return err },
-			} {
+			for name, call := range callsOn(b, lease) {
 				wg.Go(func() {
 					ctx, cancel := context.WithTimeout(t.Context(), shortTimeout)
 					defer cancel()

@@ -12,6 +12,8 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
 // RedisConfig says what kind of server to start. The zero value is a primary
@@ -460,7 +462,7 @@ func (r *Redis) dial(ctx context.Context) (*respConn, error) {
 	}
 	nc, err := d.DialContext(ctx, "tcp", r.Addr())
 	if err != nil {
-		return nil, err
+		return nil, storeerr.MarkDeadline(ctx, err)
 	}
 	c := newRESPConn(nc)
 	if r.password != "" {

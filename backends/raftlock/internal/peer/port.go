@@ -10,6 +10,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
 // Handler serves a connection, and must close it.
@@ -143,7 +145,7 @@ func (p *Port) connect(ctx context.Context, addr string, self bool) (*conn, erro
 	}
 	raw, err := p.cfg.Dial(ctx, addr)
 	if err != nil {
-		return nil, err
+		return nil, storeerr.MarkDeadline(ctx, err)
 	}
 	c, err := p.track(raw, nil)
 	if err == nil && p.cfg.TLS != nil {

@@ -83,8 +83,8 @@ func (c *Conn) classifyCall(ctx context.Context, cause error) error {
 	case c.Cluster != nil && errors.Is(cause, redis.ErrClosed):
 		// The node has left the cluster; the client will use another one.
 		return storeerr.NotApplied(fmt.Errorf("redislock: %w", cause))
-	case errors.Is(cause, ctx.Err()) && !storeerr.HadNoEffect(err):
+	case endedWith(ctx, cause) && !storeerr.HadNoEffect(err):
 		return c.NoResponse(ctx)
 	}
-	return err
+	return storeerr.MarkDeadline(ctx, err)
 }

@@ -123,7 +123,7 @@ func await[T any](ctx context.Context, f func() (T, error)) (zero T, _ error) {
 	}()
 	select {
 	case <-done:
-		if err == nil || !errors.Is(err, ctx.Err()) {
+		if !endedWith(ctx, err) {
 			return value, err
 		}
 	case <-ctx.Done():

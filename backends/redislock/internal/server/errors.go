@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -67,9 +68,14 @@ func ProblemOf(err error) string {
 // ErrNoResponse matches the errors of [NoResponse].
 var ErrNoResponse = errors.New("no response")
 
+// endedWith reports whether err results from the end of ctx, or from its deadline.
+func endedWith(ctx context.Context, err error) bool {
+	return err != nil && (errors.Is(err, ctx.Err()) || storeerr.HitDeadline(ctx, err))
+}
+
 // NoResponse is the error of a wait for a server that ended with its context.
 func NoResponse(ctx context.Context) error {
-	err := fmt.Errorf("%w: %w", ErrNoResponse, ctx.Err())
+	err := fmt.Errorf("%w: %w", ErrNoResponse, cmp.Or(ctx.Err(), context.DeadlineExceeded))
 	if errors.Is(err, context.DeadlineExceeded) {
 		return &driver.UnreachableError{Err: err}
 	}
