@@ -148,6 +148,16 @@ func callsEndWithTheirContexts(e *env) {
 	cl := e.open()
 	lease := cl.grant(driver.Request{Key: "k", Owner: "a"})
 	const given = "Acquire of a held key" // its owner gives up beside it
+	extend := func(ctx context.Context) []driver.Renewal {
+		// In any other call, the deadline may fall between entries that are sent separately.
+		failsAsAWhole := ctx.Err() != nil || e.frozen.Load()
+		batch := []driver.Renewal{{Lease: lease}, {Lease: lease}}
+		cl.backend.Extend(ctx, batch)
+		if failsAsAWhole && (batch[0].Err == nil) != (batch[1].Err == nil) {
+			e.fatalf("one failed call to Extend answered %v and %w", batch[0].Err, batch[1].Err)
+		}
+		return batch
+	}
 	calls := map[string]func(context.Context) error{
 		"Acquire": func(ctx context.Context) error {
 			return second(cl.backend.Acquire(ctx, driver.Request{Key: "free", Owner: "a", TTL: e.unit, Limit: 1, Enqueue: true}))
@@ -155,14 +165,8 @@ func callsEndWithTheirContexts(e *env) {
 		given: func(ctx context.Context) error {
 			return second(cl.backend.Acquire(ctx, driver.Request{Key: "k", Owner: "b", TTL: e.unit, Limit: 1, Enqueue: true}))
 		},
-		"Extend": func(ctx context.Context) error {
-			batch := []driver.Renewal{{Lease: lease}, {Lease: lease}}
-			cl.backend.Extend(ctx, batch)
-			if (batch[0].Err == nil) != (batch[1].Err == nil) {
-				e.fatalf("one failed call to Extend answered %v and %w", batch[0].Err, batch[1].Err)
-			}
-			return batch[0].Err
-		},
+		"Extend (first entry)": func(ctx context.Context) error { return extend(ctx)[0].Err },
+		"Extend (last entry)":  func(ctx context.Context) error { return extend(ctx)[1].Err },
 		"withdrawing": func(ctx context.Context) error {
 			return cl.backend.Release(ctx, driver.Lease{Key: "k", Owner: "b"})
 		},
