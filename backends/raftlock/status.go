@@ -33,7 +33,8 @@ func (n *Node) Stats() Stats {
 
 // Status describes the cluster as one node sees it. See also [Stats].
 type Status struct {
-	// ClusterID and LeaderID are empty while the node knows none.
+	// ClusterID and LeaderID are empty while the node knows none. The leader is
+	// always one of Members, so a joining node names none until it has the membership.
 	ClusterID, NodeID, LeaderID string
 	Term                        uint64
 	Members                     []Member
@@ -69,13 +70,15 @@ func (n *Node) Status(ctx context.Context) (Status, error) {
 	stats := n.Stats()
 	leader, _ := n.leader()
 	status := Status{
-		ClusterID: stats.ClusterID, NodeID: n.self.ID, LeaderID: leader.ID, Term: stats.Term,
+		ClusterID: stats.ClusterID, NodeID: n.self.ID, Term: stats.Term,
 		Locks: stats.Locks, Waiters: stats.Waiters, GrantsPaused: stats.GrantsPaused,
 	}
 	newest := newestApplied(members)
 	for _, p := range members {
 		m := p.describe()
-		m.Leader = m.ID == leader.ID
+		if m.ID == leader.ID {
+			m.Leader, status.LeaderID = true, m.ID
+		}
 		if m.Reachable {
 			m.Lag = newest - m.Applied
 		}
