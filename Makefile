@@ -42,6 +42,10 @@ test: servers ## unit, conformance and safety tests on real servers, with the ra
 	@# The table runs alone: beside another package's compiler and servers, its clients time out.
 	$(gotest) -count 1 -timeout 10m -run '^TestFaultTable$$' ./tests/faulttable
 
+.PHONY: mutants
+mutants: servers ## check that the tests catch planted bugs; ARGS='-run core/ -v'
+	go run ./tests/mutants $(ARGS)
+
 .PHONY: test-long
 test-long: servers ## the same, plus failover loops, storms and further topologies
 	$(gotest) -count 1 -timeout 40m -p 1 -tags long work

@@ -1,0 +1,4 @@
+package main
+
+// commandMutants are bugs in the command.
+var commandMutants = []mutant{}

@@ -1,0 +1,4 @@
+package main
+
+// daemonMutants are bugs in the daemon's authentication and authorisation.
+var daemonMutants = []mutant{}

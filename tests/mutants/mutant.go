@@ -1,0 +1,55 @@
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// A mutant is one planted bug.
+type mutant struct {
+	name string // the bug, in the form area/what-goes-wrong
+	file string // relative to the root of the repository
+	old  string // must occur exactly once in the file
+	new  string
+	pkg  string // the package of the test, such as "." or "./cmd/dlm"
+	test string // a pattern for go test -run
+}
+
+var mutants = slices.Concat(coreMutants, patternMutants, commandMutants, fenceMutants, daemonMutants, raftMutants, storeMutants)
+
+// apply returns the content of the mutated file.
+func (m mutant) apply(root string) (string, error) {
+	source, err := os.ReadFile(filepath.Join(root, m.file))
+	if err != nil {
+		return "", err
+	}
+	if n := strings.Count(string(source), m.old); n != 1 {
+		return "", fmt.Errorf("%s contains %q %d times, want once", m.file, m.old, n)
+	}
+	return strings.Replace(string(source), m.old, m.new, 1), nil
+}
+
+// writeOverlay writes the mutated file and an overlay for it into dir, and returns
+// the path of the overlay. root must be absolute.
+func (m mutant) writeOverlay(root, dir string) (string, error) {
+	source, err := m.apply(root)
+	if err != nil {
+		return "", err
+	}
+	mutated := filepath.Join(dir, filepath.Base(m.file))
+	if err := os.WriteFile(mutated, []byte(source), 0o600); err != nil {
+		return "", err
+	}
+	overlay, err := json.Marshal(struct{ Replace map[string]string }{
+		Replace: map[string]string{filepath.Join(root, m.file): mutated},
+	})
+	if err != nil {
+		return "", err
+	}
+	path := filepath.Join(dir, "overlay.json")
+	return path, os.WriteFile(path, overlay, 0o600)
+}

@@ -1,0 +1,4 @@
+package main
+
+// patternMutants are bugs in elections and the other patterns.
+var patternMutants = []mutant{}

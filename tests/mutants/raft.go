@@ -1,0 +1,4 @@
+package main
+
+// raftMutants are bugs in the Raft cluster.
+var raftMutants = []mutant{}
