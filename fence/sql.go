@@ -69,6 +69,31 @@ type Tx interface {
 
 var _ Tx = (*sql.Tx)(nil)
 
+// Executor adapts a driver's transaction to [SQL.CheckWith]. Both methods must
+// run in the transaction that writes the data.
+type Executor interface {
+	// Exec runs a statement and returns the number of rows that it affected.
+	Exec(ctx context.Context, query string, args ...any) (rows int64, err error)
+	// QueryInt64 runs a query whose result is one integer. It returns 0 with an error.
+	QueryInt64(ctx context.Context, query string, args ...any) (int64, error)
+}
+
+// sqlExecutor adapts a transaction of database/sql.
+type sqlExecutor struct{ tx Tx }
+
+func (e sqlExecutor) Exec(ctx context.Context, query string, args ...any) (int64, error) {
+	result, err := e.tx.ExecContext(ctx, query, args...)
+	if err != nil {
+		return 0, err
+	}
+	return result.RowsAffected()
+}
+
+func (e sqlExecutor) QueryInt64(ctx context.Context, query string, args ...any) (n int64, err error) {
+	err = e.tx.QueryRowContext(ctx, query, args...).Scan(&n)
+	return n, err
+}
+
 var tableName = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,62}(\.[a-z_][a-z0-9_]{0,62})?$`)
 
 // NewSQL returns a guard. Nil options mean the defaults. It returns an error that
@@ -142,6 +167,15 @@ func (g *SQL) Schema() string { return g.schema }
 // It is right at READ COMMITTED and all higher levels. (At READ UNCOMMITTED,
 // which only MySQL has, it is, too, though what the transaction reads may not be.)
 func (g *SQL) Check(ctx context.Context, tx Tx, resource string, token int64) error {
+	if tx == nil {
+		return invalidf("transaction is nil")
+	}
+	return g.CheckWith(ctx, sqlExecutor{tx}, resource, token)
+}
+
+// CheckWith is [SQL.Check] for a driver that does not use database/sql. For pgx,
+// use package [github.com/go-dlm/dlm/fence/pgxfence].
+func (g *SQL) CheckWith(ctx context.Context, tx Executor, resource string, token int64) error {
 	if err := Validate(resource, token); err != nil {
 		return err
 	}
@@ -151,27 +185,22 @@ func (g *SQL) Check(ctx context.Context, tx Tx, resource string, token int64) er
 	case tx == nil:
 		return invalidf("transaction is nil")
 	}
-	result, err := tx.ExecContext(ctx, g.admit, []byte(resource), token)
+	rows, err := tx.Exec(ctx, g.admit, []byte(resource), token)
 	if err != nil {
 		return err
 	}
 	if g.dialect != MySQL {
-		n, err := result.RowsAffected()
-		if err != nil {
-			return err
-		}
-		err = Affected(resource, token, n)
-		var stale *StaleError
-		if errors.As(err, &stale) {
-			// It is refused also if nobody can say why.
-			_ = tx.QueryRowContext(ctx, g.lookUp, []byte(resource)).Scan(&stale.Highest)
+		err := Affected(resource, token, rows)
+		if stale, ok := errors.AsType[*StaleError](err); ok {
+			// The token is stale even if the highest one cannot be read.
+			stale.Highest, _ = tx.QueryInt64(ctx, g.lookUp, []byte(resource))
 		}
 		return err
 	}
-	// MySQL counts rows in two ways, by an option of the client. In neither of
-	// them is it certain what no row, or one, means. But the row is ours by now.
-	var highest int64
-	if err := tx.QueryRowContext(ctx, g.lookUp, []byte(resource)).Scan(&highest); err != nil {
+	// MySQL's row count depends on a client option and does not show whether the
+	// token was accepted. The row is locked by now, so read it back.
+	highest, err := tx.QueryInt64(ctx, g.lookUp, []byte(resource))
+	if err != nil {
 		return err
 	}
 	if highest > token {
@@ -180,27 +209,13 @@ func (g *SQL) Check(ctx context.Context, tx Tx, resource string, token int64) er
 	return nil
 }
 
-// Statement returns what [SQL.Check] executes, for transactions that are not of
-// package database/sql, such as those of pgx. [Affected] gets the verdict out of
-// the number of rows:
+// Statement returns the statement that [SQL.Check] executes, for callers that run
+// it themselves. Run it in the transaction that writes, and pass its row count to
+// [Affected]. Roll back if either fails. [SQL.CheckWith] does all that, and also
+// reports the highest token.
 //
-//	query, args, err := guard.Statement(resource, token)
-//	if err != nil {
-//		return err
-//	}
-//	tag, err := tx.Exec(ctx, query, args...) // pgx.Tx
-//	if err != nil {
-//		return err
-//	}
-//	if err := fence.Affected(resource, token, tag.RowsAffected()); err != nil {
-//		return err // tx must be rolled back
-//	}
-//
-// Nothing keeps the caller from executing it outside the transaction that
-// writes, where it is worth nothing.
-//
-// The error matches [dlm.ErrInvalid] if an argument is wrong. With MySQL, whose
-// number of rows does not tell, it matches [errors.ErrUnsupported].
+// The error matches [dlm.ErrInvalid] if an argument is invalid. For MySQL, which
+// needs two statements, it matches [errors.ErrUnsupported].
 func (g *SQL) Statement(resource string, token int64) (query string, args []any, err error) {
 	if err := Validate(resource, token); err != nil {
 		return "", nil, err

@@ -93,6 +93,70 @@ func TestSQLInvalid(t *testing.T) {
 	}
 }
 
+// stubExecutor returns fixed results.
+type stubExecutor struct {
+	rows, highest     int64
+	execErr, queryErr error
+}
+
+func (s stubExecutor) Exec(context.Context, string, ...any) (int64, error) { return s.rows, s.execErr }
+
+func (s stubExecutor) QueryInt64(context.Context, string, ...any) (int64, error) {
+	return s.highest, s.queryErr
+}
+
+func TestCheckWith(t *testing.T) {
+	t.Parallel()
+	errDown := errors.New("database down")
+	for _, tt := range []struct {
+		name    string
+		dialect fence.Dialect
+		tx      fence.Executor
+		want    error
+		highest int64
+	}{
+		{"no transaction", fence.PostgreSQL, nil, dlm.ErrInvalid, 0},
+		{"accepted", fence.PostgreSQL, stubExecutor{rows: 1}, nil, 0},
+		{"stale", fence.PostgreSQL, stubExecutor{highest: 6}, fence.ErrStale, 6},
+		{"stale, lookup fails", fence.SQLite, stubExecutor{queryErr: errDown}, fence.ErrStale, 0},
+		{"statement fails", fence.PostgreSQL, stubExecutor{rows: 1, execErr: errDown}, errDown, 0},
+		{"MySQL, same token", fence.MySQL, stubExecutor{highest: 5}, nil, 0},
+		{"MySQL, stale", fence.MySQL, stubExecutor{rows: 1, highest: 6}, fence.ErrStale, 6},
+		{"MySQL, lookup fails", fence.MySQL, stubExecutor{rows: 1, queryErr: errDown}, errDown, 0},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			g, err := fence.NewSQL(tt.dialect, nil)
+			if err != nil {
+				t.Fatal(err)
+			}
+			err = g.CheckWith(t.Context(), tt.tx, "r", 5)
+			if errors.Is(tt.want, fence.ErrStale) {
+				isStale(t, err, fence.StaleError{Resource: "r", Token: 5, Highest: tt.highest})
+			} else if !errors.Is(err, tt.want) {
+				t.Errorf("got %v, want %v", err, tt.want)
+			}
+		})
+	}
+}
+
+// Guards of all releases share the table, so its definition must not change.
+func TestSchemaIsStable(t *testing.T) {
+	t.Parallel()
+	for dialect, want := range map[fence.Dialect]string{
+		fence.PostgreSQL: `"dlm_fence" (resource bytea PRIMARY KEY, token bigint NOT NULL)`,
+		fence.SQLite:     `"dlm_fence" (resource BLOB PRIMARY KEY, token INTEGER NOT NULL) WITHOUT ROWID`,
+		fence.MySQL:      "`dlm_fence` (resource VARBINARY(512) NOT NULL PRIMARY KEY, token BIGINT NOT NULL) ENGINE=InnoDB",
+	} {
+		g, err := fence.NewSQL(dialect, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := g.Schema(); got != "CREATE TABLE IF NOT EXISTS "+want {
+			t.Errorf("%v: %s", dialect, got)
+		}
+	}
+}
+
 func TestStatementMySQL(t *testing.T) {
 	t.Parallel()
 	g, err := fence.NewSQL(fence.MySQL, nil)

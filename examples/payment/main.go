@@ -37,6 +37,7 @@ import (
 	"github.com/go-dlm/dlm/backends/pglock"
 	"github.com/go-dlm/dlm/examples/internal/procs"
 	"github.com/go-dlm/dlm/fence"
+	"github.com/go-dlm/dlm/fence/pgxfence"
 )
 
 const (
@@ -103,7 +104,7 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 	defer pool.Close()
-	guard, err := fence.NewSQL(fence.PostgreSQL, &fence.SQLOptions{Table: "example_fence"})
+	guard, err := pgxfence.New(&fence.SQLOptions{Table: "example_fence"})
 	if err != nil {
 		return err
 	}
@@ -214,7 +215,7 @@ func check(ctx context.Context, pool *pgxpool.Pool, id int64) error {
 type process struct {
 	options
 	pool  *pgxpool.Pool
-	guard *fence.SQL
+	guard *pgxfence.Guard
 }
 
 // work is the life of one process.
@@ -280,23 +281,10 @@ func (p *process) charge(ctx context.Context) error {
 
 // write does something in a transaction that begins with the check of the token.
 func (p *process) write(ctx context.Context, lock *dlm.Lock, do func(pgx.Tx) error) error {
-	return pgx.BeginFunc(ctx, p.pool, func(tx pgx.Tx) error {
-		if p.unsafe {
-			return do(tx)
-		}
-		query, args, err := p.guard.Statement(lock.Key, lock.Token)
-		if err != nil {
-			return err
-		}
-		tag, err := tx.Exec(ctx, query, args...)
-		if err != nil {
-			return err
-		}
-		if err := fence.Affected(lock.Key, lock.Token, tag.RowsAffected()); err != nil {
-			return err
-		}
-		return do(tx)
-	})
+	if p.unsafe {
+		return pgx.BeginFunc(ctx, p.pool, do)
+	}
+	return p.guard.Do(ctx, p.pool, lock.Key, lock.Token, do)
 }
 
 func (p *process) say(what string) { fmt.Printf("the %s process %s\n", p.name, what) }

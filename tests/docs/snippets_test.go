@@ -21,6 +21,7 @@ var implicitImports = []string{
 	"./...",
 	"github.com/go-redsync/redsync/v4",
 	"github.com/hashicorp/consul/api",
+	"github.com/jackc/pgx/v5",
 	"github.com/jackc/pgx/v5/pgxpool",
 	"github.com/redis/go-redis/v9",
 	"go.etcd.io/etcd/client/v3",

@@ -109,7 +109,8 @@ func TestPostgreSQL(t *testing.T) {
 	t.Parallel()
 	d, s := postgres(t)
 	d.suite(t)
-	t.Run("pgx", func(t *testing.T) { pgxStatement(t, d, s) })
+	t.Run("Statement", func(t *testing.T) { pgxStatement(t, d, s) })
+	t.Run("pgxfence", func(t *testing.T) { pgxSuite(t, d, s) })
 }
 
 func TestSQLite(t *testing.T) {
@@ -311,18 +312,7 @@ func order(t *testing.T, d *database) {
 			}
 			done := make(chan error, 1)
 			go func() { done <- d.write(t.Context(), g, sql.LevelReadCommitted, resource, c.later, nil) }()
-			servers.Until(t, "the other transaction waits", func() bool {
-				select {
-				case err := <-done:
-					t.Fatalf("it did not wait: %v", err)
-				default:
-				}
-				var n int
-				if err := d.db.QueryRowContext(t.Context(), d.waiting).Scan(&n); err != nil {
-					t.Fatal(err)
-				}
-				return n == 1
-			})
+			d.awaitBlocked(t, done)
 			end := tx.Rollback
 			if c.commit {
 				end = tx.Commit
@@ -335,6 +325,24 @@ func order(t *testing.T, d *database) {
 			}
 		})
 	}
+}
+
+// awaitBlocked waits until one transaction is blocked by another. done receives
+// that transaction's result.
+func (d *database) awaitBlocked(t *testing.T, done <-chan error) {
+	t.Helper()
+	servers.Until(t, "the other transaction waits", func() bool {
+		select {
+		case err := <-done:
+			t.Fatalf("it did not wait: %v", err)
+		default:
+		}
+		var n int
+		if err := d.db.QueryRowContext(t.Context(), d.waiting).Scan(&n); err != nil {
+			t.Fatal(err)
+		}
+		return n == 1
+	})
 }
 
 // A transaction that looks at an old state of the database is not accepted with a
