@@ -69,3 +69,38 @@ func ExampleManager_DropResponses() {
 	// unknown: true
 	// free: true
 }
+
+// Two managers on one store stand for two processes. In a test, use store.New(t, nil).
+func ExampleStore() {
+	ctx := context.Background()
+	store := locktest.NewStore()
+	active, err := store.NewManager(nil)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer active.Close(ctx)
+	standby, err := store.NewManager(nil)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer standby.Close(ctx)
+
+	old, err := active.TryLock(ctx, "payroll", time.Minute)
+	if err != nil {
+		log.Fatal(err)
+	}
+	_, err = standby.TryLock(ctx, "payroll", time.Minute)
+	fmt.Println("standby is refused:", errors.Is(err, dlm.ErrHeld))
+
+	if err := active.Lose("payroll"); err != nil {
+		log.Fatal(err)
+	}
+	next, err := standby.TryLock(ctx, "payroll", time.Minute)
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println("standby has a higher token:", next.Token > old.Token)
+	// Output:
+	// standby is refused: true
+	// standby has a higher token: true
+}

@@ -4,6 +4,9 @@
 // The manager is a real [dlm.Manager] on an in-memory store, so queues, tokens,
 // renewal and the patterns behave as in production. It works inside a
 // [testing/synctest] bubble, where delays and TTLs take no real time.
+//
+// [New] returns one manager. To test several processes that contend for a lock,
+// create their managers on one [Store].
 package locktest
 
 import (
@@ -23,7 +26,8 @@ import (
 // Op is a set of store operations. Combine the constants with |.
 type Op uint8
 
-// The operations that a fault can affect. Listing and inspecting locks always work.
+// The operations that a fault can affect. Listing and inspecting locks always
+// work, and a waiter that is already in the queue still receives its lock.
 const (
 	// Acquire includes permits, read locks, multi-locks and downgrades.
 	Acquire Op = 1 << iota
@@ -47,30 +51,47 @@ type Manager struct {
 	held    heldLocks
 }
 
+// Store is an in-memory lock store. Its managers contend like separate
+// processes, and each has its own faults. It is safe for concurrent use.
+type Store struct{ locks *memlock.Store }
+
+// NewStore returns an empty store.
+func NewStore() *Store { return &Store{locks: memlock.NewStore()} }
+
 // New is [NewManager] for a test. The manager is closed when the test ends.
 func New(tb testing.TB, cfg *dlm.LockConfig) *Manager {
 	tb.Helper()
-	m, err := NewManager(cfg)
+	return NewStore().New(tb, cfg)
+}
+
+// NewManager returns a manager on a new, empty store; see [Store.NewManager].
+func NewManager(cfg *dlm.LockConfig) (*Manager, error) { return NewStore().NewManager(cfg) }
+
+// New is [Store.NewManager] for a test. The manager is closed when the test ends.
+func (s *Store) New(tb testing.TB, cfg *dlm.LockConfig) *Manager {
+	tb.Helper()
+	m, err := s.NewManager(cfg)
 	if err != nil {
 		tb.Fatal(err)
 	}
 	tb.Cleanup(func() {
 		m.Heal()
-		if err := m.Close(context.Background()); err != nil {
+		// The test may have closed the manager to simulate a shutdown.
+		if err := m.Close(context.Background()); err != nil && !errors.Is(err, dlm.ErrClosed) {
 			tb.Error(err)
 		}
 	})
 	return m
 }
 
-// NewManager returns a manager on an empty store. cfg may be nil. MaxRetries
+// NewManager returns a manager on the store. cfg may be nil. MaxRetries
 // defaults to 1, so that a fault reaches the application quickly.
-func NewManager(cfg *dlm.LockConfig) (*Manager, error) {
-	store, err := memlock.New(memlock.NewStore(), nil)
+func (s *Store) NewManager(cfg *dlm.LockConfig) (*Manager, error) {
+	memory, err := memlock.New(s.locks, nil)
 	if err != nil {
 		return nil, err
 	}
-	m := &Manager{backend: newBackend(store), held: heldLocks{byKey: make(map[string][]*dlm.Lock)}}
+	m := &Manager{backend: newBackend(memory), held: heldLocks{byKey: make(map[string][]*dlm.Lock)}}
 	config := *cmp.Or(cfg, &dlm.LockConfig{})
 	config.MaxRetries = cmp.Or(config.MaxRetries, 1)
 	config.Observer = dlm.Observers(&m.held, config.Observer)
@@ -80,7 +101,7 @@ func NewManager(cfg *dlm.LockConfig) (*Manager, error) {
 	return m, nil
 }
 
-// Lose ends every lock that is held on key, with an error that matches
+// Lose ends every lock that this manager holds on key, with an error that matches
 // [dlm.ErrLost]. Their Done channels close before the next waiter gets the key,
 // and before Lose returns.
 func (m *Manager) Lose(key string) error {
