@@ -23,7 +23,7 @@ import (
 
 const pkg storeerr.Package = "consullock"
 
-// Problem is what is wrong with a server, or with how it is reached.
+// Problem classifies a [ServerError].
 type Problem string
 
 // The problems that a [ServerError] can have.
@@ -36,7 +36,7 @@ const (
 	// ProblemTLS: one side speaks TLS and the other does not, or a certificate
 	// is not trusted.
 	ProblemTLS Problem = "TLS"
-	// ProblemNotConsul: what answers is no Consul agent.
+	// ProblemNotConsul: the server is not a Consul agent.
 	ProblemNotConsul Problem = "not Consul"
 	// ProblemTooOld: the agent is older than Consul 1.10.
 	ProblemTooOld Problem = "too old"
@@ -44,33 +44,32 @@ const (
 	ProblemKeyName Problem = "key name"
 	// ProblemDatacenter: the agent does not know the datacenter.
 	ProblemDatacenter Problem = "datacenter"
-	// ProblemSession: the server grants no session as it is asked for.
+	// ProblemSession: the server rejects the requested session.
 	ProblemSession Problem = "session"
 	// ProblemNoLeader: the servers have no leader.
 	ProblemNoLeader Problem = "no leader"
-	// ProblemBusy: the agent refuses requests because it has too many.
+	// ProblemBusy: the agent is overloaded.
 	ProblemBusy Problem = "too many requests"
-	// ProblemForeign: a key under the prefix holds something else than a lock.
+	// ProblemForeign: a key under the prefix is not a lock.
 	ProblemForeign Problem = "foreign key"
 	// ProblemFormat: a lock has a record in a format that this version cannot read.
 	ProblemFormat Problem = "unknown record format"
 )
 
-// ServerError says that a call failed because of the server's state or set-up.
-// It is inside a [driver.RefusedError] if repeating the call does not help before
-// somebody has done something, and matches [driver.ErrNotApplied] if it may; in
-// either case the call had no effect.
+// ServerError reports a failure caused by the server's state or configuration. It
+// is inside a [driver.RefusedError] if an operator must fix the problem, and
+// matches [driver.ErrNotApplied] if a retry may succeed. The call had no effect.
 type ServerError struct {
 	Problem Problem
-	// Detail says more, or is empty.
+	// Detail explains the problem, or is empty.
 	Detail string
-	// Err is what the client or the server said, or nil.
+	// Err is the client's or the server's error, or nil.
 	Err error
 }
 
 func (e *ServerError) Error() string { return pkg.Message(string(e.Problem), e.Detail, e.Err) }
 
-// Unwrap returns what the client or the server said.
+// Unwrap returns Err.
 func (e *ServerError) Unwrap() error { return e.Err }
 
 // problem returns a ServerError that lasts until the credentials or the setup change.

@@ -12,23 +12,19 @@ import (
 // Options configures a backend. Nil means the defaults, and so does the zero
 // value of each field.
 type Options struct {
-	// Prefix begins all keys, so that they meet nothing else in the same
-	// datacenter. All clients that are to exclude each other must use the same, and
-	// no two prefixes may be the beginning of one another. Up to 128 letters, digits
-	// and characters of "-_.:/", without a slash at the beginning, an empty part or
-	// one that is . or .. between slashes. It should end with a slash. Defaults to
-	// "dlm/".
+	// Prefix is prepended to all keys, and should end in a slash. Clients exclude
+	// each other only if they use the same one. No prefix in a datacenter may start
+	// with another. Up to 128 letters, digits and characters of "-_.:/", with no
+	// leading slash and no empty, "." or ".." segment. Defaults to "dlm/".
 	Prefix string
-	// MinSessionTTL is the shortest TTL of a session, and so how soon the locks of
-	// a process that died end in the store at the earliest; Consul takes up to twice
-	// as long. Servers refuse less than their session_ttl_min, which is 10s by
-	// default. It must be between 1s and 1h. Defaults to 10s.
+	// MinSessionTTL is the shortest session TTL. A dead process keeps its locks for
+	// at least this long, and Consul can take twice the TTL. It must not be below
+	// the servers' session_ttl_min, and must be between 1s and 1h. Defaults to 10s.
 	MinSessionTTL time.Duration
-	// WaiterTTL is the TTL of the session that a waiter's ticket belongs to, if
-	// its lock has a longer one: a waiter that has died holds up those behind it
-	// for up to twice as long. It must be between 1s and 1h and is raised to
-	// MinSessionTTL. Defaults to 30s, so that locks with TTLs up to that never move to
-	// another session when they are granted.
+	// WaiterTTL caps the TTL of a waiter's session. A dead waiter can delay those
+	// behind it for twice this long. A lock with a longer TTL moves to another
+	// session when it is granted. It must be between 1s and 1h, and is raised to
+	// MinSessionTTL. Defaults to 30s.
 	WaiterTTL time.Duration
 	// LockDelay is how long a lock cannot be acquired after its holder's session has
 	// expired or was destroyed. All clients of a prefix should use the same value. It
@@ -102,11 +98,11 @@ func checkPrefix(prefix string) error {
 	return nil
 }
 
-// Config says how to reach Consul, for [Open]. Whoever has an api.Client already
-// uses [New].
+// Config is the connection configuration for [Open]. To use an existing
+// [api.Client], call [New] instead.
 type Config struct {
-	// Addresses are those of agents or servers, host:port. If one cannot be
-	// reached, or fails, the next request goes to the next. Required.
+	// Addresses lists agents or servers as host:port. After a failure, the next
+	// request goes to the next address. Required.
 	Addresses []string
 	// Token is the ACL token. Defaults to the agent's own.
 	Token string
@@ -114,11 +110,11 @@ type Config struct {
 	// change. Without either, the file that CONSUL_HTTP_TOKEN_FILE names is read for
 	// each request, or else CONSUL_HTTP_TOKEN is used.
 	TokenSource func() string
-	// Datacenter is asked for locks. All clients that are to exclude each other
-	// must use the same. Defaults to the agent's own.
+	// Datacenter stores the locks. Clients exclude each other only if they use the
+	// same one. Defaults to the agent's own.
 	Datacenter string
-	// TLS speaks https. A ServerName that is empty is that of the address. Defaults
-	// to nil: http.
+	// TLS enables HTTPS. An empty ServerName defaults to the address's host. Nil
+	// means plain HTTP.
 	TLS *tls.Config
 	// TLSSource replaces TLS. It is called for each new connection, so certificates
 	// can change. It must not return nil.

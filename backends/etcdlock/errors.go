@@ -20,7 +20,7 @@ import (
 
 const pkg storeerr.Package = "etcdlock"
 
-// Problem is what is wrong with a server, or with how it is reached.
+// Problem classifies a [ServerError].
 type Problem string
 
 // The problems that a [ServerError] can have.
@@ -33,37 +33,36 @@ const (
 	// ProblemTLS: one side speaks TLS and the other does not, or a certificate
 	// is not trusted.
 	ProblemTLS Problem = "TLS"
-	// ProblemNotEtcd: what answers is no etcd server, or none with API v3.
+	// ProblemNotEtcd: the server is not etcd, or lacks API v3.
 	ProblemNotEtcd Problem = "not etcd"
 	// ProblemTooOld: the server is older than etcd 3.4.
 	ProblemTooOld Problem = "too old"
-	// ProblemNoSpace: the database has reached its quota. Locks cannot be had
-	// before it is compacted and defragmented and the alarm is disarmed.
+	// ProblemNoSpace: the database has reached its quota. Compact and defragment
+	// it, and disarm the alarm.
 	ProblemNoSpace Problem = "no space"
-	// ProblemBusy: the server refuses requests because it has too many.
+	// ProblemBusy: the server is overloaded.
 	ProblemBusy Problem = "too many requests"
-	// ProblemForeign: a key under the prefix holds something else than a lock.
+	// ProblemForeign: a key under the prefix is not a lock.
 	ProblemForeign Problem = "foreign key"
 	// ProblemCorrupt: the members' data differ, and the server has raised the
 	// alarm for it.
 	ProblemCorrupt Problem = "corrupt"
 )
 
-// ServerError says that a call failed because of the server's state or set-up.
-// It matches [driver.ErrInvalid] if repeating the call does not help before
-// somebody has done something, and [driver.ErrNotApplied] if it may; in either
-// case the call had no effect.
+// ServerError reports a failure caused by the server's state or configuration.
+// The call's error matches [driver.ErrInvalid] if an operator must fix the problem,
+// and [driver.ErrNotApplied] if a retry may succeed. The call had no effect.
 type ServerError struct {
 	Problem Problem
-	// Detail says more, or is empty.
+	// Detail explains the problem, or is empty.
 	Detail string
-	// Err is what the client or the server said, or nil.
+	// Err is the client's or the server's error, or nil.
 	Err error
 }
 
 func (e *ServerError) Error() string { return pkg.Message(string(e.Problem), e.Detail, e.Err) }
 
-// Unwrap returns what the client or the server said.
+// Unwrap returns Err.
 func (e *ServerError) Unwrap() error { return e.Err }
 
 // problem returns a ServerError that a retry would repeat.

@@ -9,15 +9,13 @@ import (
 // Options configures a backend. Nil means the defaults, and so does the zero
 // value of each field.
 type Options struct {
-	// Prefix begins all keys, so that they meet nothing else in the same
-	// cluster. All clients that are to exclude each other must use the same, and
-	// no two prefixes may be the beginning of one another. Up to 128 bytes of
-	// UTF-8 without NUL. Defaults to "dlm/".
+	// Prefix is prepended to all keys. Clients exclude each other only if they use
+	// the same one. No prefix in a cluster may start with another. Up to 128 bytes
+	// of UTF-8 without NUL. Defaults to "dlm/".
 	Prefix string
-	// WaiterTTL is the TTL of the lease that a waiter's ticket belongs to, if
-	// its lock has a longer one: how long a waiter that has died holds up those
-	// behind it. It must be between 1s and 1h and is rounded up to full seconds.
-	// Defaults to 20s.
+	// WaiterTTL caps the TTL of a waiter's lease, and so how long a dead waiter can
+	// delay those behind it. It must be between 1s and 1h, and is rounded up to
+	// whole seconds. Defaults to 20s.
 	WaiterTTL time.Duration
 }
 

@@ -23,13 +23,13 @@ import (
 
 const pkg = pgsql.Package
 
-// Problem is what is wrong with a server, or with how it is reached.
+// Problem classifies a [ServerError].
 type Problem string
 
 // The problems that a [ServerError] can have.
 const (
-	// ProblemAuth: user or password are wrong or missing, or the server does not
-	// let this user in from here.
+	// ProblemAuth: the user or password is wrong or missing, or the server does not
+	// accept this user from this host.
 	ProblemAuth Problem = "authentication"
 	// ProblemPermission: the user lacks a privilege, which the error names.
 	ProblemPermission Problem = "permission"
@@ -38,7 +38,7 @@ const (
 	// ProblemTLS: one side wants TLS and the other does not, or a certificate is
 	// not trusted.
 	ProblemTLS Problem = "TLS"
-	// ProblemNotPostgres: what answers is no PostgreSQL server.
+	// ProblemNotPostgres: the server is not PostgreSQL.
 	ProblemNotPostgres Problem = "not PostgreSQL"
 	// ProblemTooOld: the server is older than PostgreSQL 12.
 	ProblemTooOld Problem = "too old"
@@ -50,8 +50,8 @@ const (
 	// ProblemSchemaVersion: the tables are those of another version of this
 	// package.
 	ProblemSchemaVersion Problem = "schema version"
-	// ProblemPooling: the connections go through a pooler, and the driver uses
-	// them in a way that it does not carry.
+	// ProblemPooling: a connection pooler does not support the way the driver uses
+	// its connections.
 	ProblemPooling Problem = "pooling"
 	// ProblemNameCollision: a table or index of the application has a name that
 	// this package needs. Set [Options.Schema] or [Options.Prefix].
@@ -64,15 +64,14 @@ const (
 	collisionHint = "choose another schema or a prefix (schema= or prefix= in the URL, Options.Schema or Options.Prefix in Go)"
 )
 
-// ServerError says that a call failed because of the server's state or set-up.
-// It matches [driver.ErrInvalid] if repeating the call does not help before
-// somebody has done something, and [driver.ErrNotApplied] if it may; in either
-// case the call had no effect.
+// ServerError reports a failure caused by the server's state or configuration.
+// The call's error matches [driver.ErrInvalid] if an operator must fix the problem,
+// and [driver.ErrNotApplied] if a retry may succeed. The call had no effect.
 type ServerError struct {
 	Problem Problem
-	// Detail says more, such as what to do, or is empty.
+	// Detail explains the problem, or is empty.
 	Detail string
-	// Err is what the client or the server said, or nil.
+	// Err is the client's or the server's error, or nil.
 	Err error
 }
 
@@ -80,7 +79,7 @@ func (e *ServerError) Error() string {
 	return pkg.Message(string(e.Problem), e.Detail, e.Err)
 }
 
-// Unwrap returns what the client or the server said.
+// Unwrap returns Err.
 func (e *ServerError) Unwrap() error { return e.Err }
 
 // problemOf returns the problem of a ServerError, or "".

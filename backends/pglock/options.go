@@ -14,25 +14,23 @@ import (
 // Options configures a backend. Nil means the defaults, and so does the zero
 // value of each field.
 type Options struct {
-	// Schema is the schema of the tables and functions. All clients that are to
-	// exclude each other must use the same. Up to 63 bytes of UTF-8. Defaults to
-	// "dlm".
+	// Schema contains the tables and functions. Clients exclude each other only if
+	// they use the same one. Up to 63 bytes of UTF-8. Defaults to "dlm".
 	Schema string
-	// Prefix begins the names of all tables, indexes and functions, for a schema
-	// that is shared with others. Up to 32 bytes of UTF-8. Defaults to none.
+	// Prefix is prepended to the names of all tables, indexes and functions, for use
+	// in a shared schema. Up to 32 bytes of UTF-8. Defaults to none.
 	Prefix string
-	// LivenessWindow bounds how long a waiter that has died can hold up those
-	// behind it. It must be between 100ms and 1h. Defaults to 20s.
+	// LivenessWindow bounds how long a dead waiter can delay those behind it. It
+	// must be between 100ms and 1h. Defaults to 20s.
 	LivenessWindow time.Duration
-	// KeepTokens is how long the row of a key is kept at least after its last
-	// lock has ended. After that the last token of all such keys together is
-	// remembered, and tokens go on rising from there. It must be between 1m and
-	// 366 days. By default, the row is deleted after about a minute.
+	// KeepTokens is the minimum time that a released key's row is kept. After that,
+	// a shared high-water mark keeps its tokens rising. It must be between 1m and
+	// 366 days. By default the row is deleted after about a minute.
 	KeepTokens time.Duration
-	// PollInterval is how often the first of a manager's waiters for a key looks
-	// again while there are no notifications: behind a pooler in transaction mode,
-	// over database/sql, or while the listening connection is down. Those behind it
-	// look less often. It must be between 10ms and 1m. Defaults to 500ms.
+	// PollInterval is how often a manager's first waiter for a key polls when there
+	// are no notifications: behind a transaction pooler, with database/sql, or while
+	// the listening connection is down. Later waiters poll less often. It must be
+	// between 10ms and 1m. Defaults to 500ms.
 	PollInterval time.Duration
 	// RenewalDB is a second handle for the same database, which [NewDB] uses only for
 	// renewals. Without it, locks can expire while the application occupies all

@@ -8,19 +8,19 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// LockTx locks a key for the rest of the caller's own transaction: it waits until
-// no other transaction has it, or the context ends, which ends the transaction,
-// too. The lock is gone with the transaction, however that ends; it has no TTL, no
-// token and no queue of dlm's, and has nothing to do with the locks of a manager
-// that have the same key.
+// LockTx locks a key until the caller's transaction ends. It waits for other
+// transactions that hold the key. If the context ends first, the transaction is
+// aborted. The lock has no TTL or fencing token, and is independent of a manager's
+// locks on the same key. It works behind a transaction pooler.
 //
-// It is pg_advisory_xact_lock on 64 bits of a hash of the key. Two keys in 2^64
-// share a number: their transactions then wait for each other though they need not,
-// and who locks several keys at a time can come into a deadlock, which the
-// server ends with an error (SQLSTATE 40P01). Advisory locks are one space for the
-// whole database, which others may use, too. It works behind a pooler in
-// transaction mode. In a transaction above READ COMMITTED, what is read afterwards
-// is as old as its first statement: lock first.
+// LockTx calls pg_advisory_xact_lock with a 64-bit hash of the key. Keys with the
+// same hash block each other, as do other advisory locks with that number in the
+// database. If transactions lock several keys in different orders, the server
+// aborts one with SQLSTATE 40P01.
+//
+// Above READ COMMITTED, the transaction reads from a snapshot that its first
+// statement takes before any wait for the lock. It can therefore miss the previous
+// holder's writes. Use READ COMMITTED, and lock before reading.
 func LockTx(ctx context.Context, tx pgx.Tx, key string) error {
 	if tx == nil {
 		return pkg.Invalidf("tx is nil")

@@ -13,8 +13,8 @@ import (
 	"github.com/go-dlm/dlm/driver"
 )
 
-// Backup is what a new cluster needs to replace a lost one. The grants in a
-// snapshot are never revived, as their keys may have changed hands since.
+// Backup holds what a new cluster needs to replace a lost one. It has no grants,
+// because their keys may have had other holders since the snapshot.
 type Backup struct {
 	// TokenFloor is a value that all new tokens exceed. They also exceed the Unix
 	// time in microseconds, which covers the tokens issued after the snapshot if

@@ -4,7 +4,7 @@ import (
 	"github.com/go-dlm/dlm/backends/redislock/internal/server"
 )
 
-// Problem is what is wrong with a server, or with how it is reached.
+// Problem classifies a [ServerError].
 type Problem string
 
 // The problems that a [ServerError] can have.

@@ -13,24 +13,23 @@ import (
 // Options configures a backend. Nil means the defaults, and so does the zero
 // value of each field.
 type Options struct {
-	// Prefix begins all keys and channels, so that they meet nothing else in
-	// the same database. All clients that are to exclude each other must use
-	// the same. Up to 128 bytes of UTF-8 without braces. Defaults to "dlm:".
+	// Prefix is prepended to all keys and channels. Clients exclude each other only
+	// if they use the same one. Up to 128 bytes of UTF-8 without braces. Defaults to
+	// "dlm:".
 	Prefix string
-	// LivenessWindow bounds how long a waiter that has died can hold up those
-	// behind it. It must be between 100ms and 1h. Defaults to 20s.
+	// LivenessWindow bounds how long a dead waiter can delay those behind it. It
+	// must be between 100ms and 1h. Defaults to 20s.
 	LivenessWindow time.Duration
-	// KeepTokens is how long the last token of a key is remembered at least after its
-	// last lock has ended, which takes about 300 bytes per key. It must be between 1m
-	// and 366 days. By default a released key costs nothing after about a minute, and
-	// keys share high-water marks that last a day. Set it if the clock may be set back by
-	// more than that, or while releases without the marks use the same keys.
+	// KeepTokens is the minimum time that a released key's last token is stored, at
+	// about 300 bytes per key. It must be between 1m and 366 days. By default it is
+	// deleted after about a minute, and shared high-water marks keep tokens rising
+	// for a day. Set it if the server's clock may be set back by more than a day, or
+	// while older dlm versions without those marks use the same keys.
 	KeepTokens time.Duration
-	// Replicas is how many replicas must have acknowledged a grant or a
-	// renewal before it counts (WAIT). A grant that they have not acknowledged
-	// is taken back and not handed out. It costs their round trip on every
-	// acquisition, and while fewer are connected, no lock can be had. Up to 16.
-	// Defaults to 0: no acknowledgement.
+	// Replicas is how many replicas must acknowledge a grant or renewal (WAIT). An
+	// unacknowledged grant is rolled back. It adds a round trip to every
+	// acquisition, and no lock is granted while fewer replicas are connected. Up to
+	// 16. Defaults to 0.
 	Replicas int
 	// ReplicaTimeout bounds the wait for acknowledgements. It must be between
 	// 1ms and 1m. Defaults to 500ms.
@@ -134,22 +133,21 @@ func checkPrefix(options, prefix string) error {
 // QuorumOptions configures a quorum. Nil means the defaults, and so does the
 // zero value of each field.
 type QuorumOptions struct {
-	// Prefix begins all keys and channels. Locks of a quorum and locks of a
-	// single Redis do not exclude each other, and must not share a prefix. Up to
-	// 128 bytes of UTF-8 without braces. Defaults to "dlmq:".
+	// Prefix is prepended to all keys and channels. A quorum and a single Redis do
+	// not exclude each other, and must not share a prefix. Up to 128 bytes of UTF-8
+	// without braces. Defaults to "dlmq:".
 	Prefix string
-	// LivenessWindow bounds how long a waiter that has died can hold up those
-	// behind it. It must be between 100ms and 1h. Defaults to 20s.
+	// LivenessWindow bounds how long a dead waiter can delay those behind it. It
+	// must be between 100ms and 1h. Defaults to 20s.
 	LivenessWindow time.Duration
 	// KeepTokens is how long the last token of a key is remembered after its
 	// last lock has ended. After that, a high-water mark that many keys share
 	// keeps tokens rising. It must be between 1m and 366 days. Defaults to 1m.
 	KeepTokens time.Duration
-	// NodeTimeout bounds the wait for one node in one step of a call. A node
-	// that is slower does not count in that step; a majority of faster ones is
-	// never kept waiting for it. Who does not wait for a lock, and is refused though
-	// nobody has a majority, asks again for as long. It must be between 1ms and 1m. Defaults to
-	// 250ms; half the TTL if that is less.
+	// NodeTimeout limits the wait for one node in each round of a call. A slower
+	// node has no vote in that round, and never delays a majority. It is also how
+	// long a non-waiting acquisition retries after a split vote. It must be between
+	// 1ms and 1m. Defaults to 250ms, or half the TTL if that is less.
 	NodeTimeout time.Duration
 	// MaxTTL bounds the TTL of all locks. A node that comes back without its
 	// data does not vote for this long, so that nothing which it had granted

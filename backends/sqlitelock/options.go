@@ -9,8 +9,8 @@ const (
 
 // Options configures a backend. Nil means the defaults.
 type Options struct {
-	// LivenessWindow bounds how long a waiter that has died can hold up those
-	// behind it. It must be between 100ms and 1h. Defaults to 10s.
+	// LivenessWindow bounds how long a dead waiter can delay those behind it. It
+	// must be between 100ms and 1h. Defaults to 10s.
 	LivenessWindow time.Duration
 	// Group shares the file with a Unix group, given by name or numeric ID. The
 	// file must have that group and mode 0660, and its directory that group and

@@ -12,25 +12,24 @@ import (
 
 const pkg storeerr.Package = "zklock"
 
-// Problem is what is wrong with a server, or with how it is reached.
+// Problem classifies a [ServerError].
 type Problem string
 
 // The problems that a [ServerError] can have.
 const (
 	// ProblemAuth: the server does not accept the user.
 	ProblemAuth Problem = "authentication"
-	// ProblemPermission: the user lacks a right to a node, which is named.
+	// ProblemPermission: the user lacks a permission on the node that the error names.
 	ProblemPermission Problem = "permission"
 	// ProblemACL: the server does not accept the ACL of new nodes.
 	ProblemACL Problem = "ACL"
-	// ProblemNotZooKeeper: what answers is no ZooKeeper server.
+	// ProblemNotZooKeeper: the server is not ZooKeeper.
 	ProblemNotZooKeeper Problem = "not ZooKeeper"
-	// ProblemParent: a node that locks are to be below cannot have children, as
-	// it is ephemeral.
+	// ProblemParent: a parent of the locks is ephemeral, so it cannot have children.
 	ProblemParent Problem = "ephemeral parent"
-	// ProblemToken: the ensemble has counted so far that tokens do not fit.
+	// ProblemToken: the ensemble's zxid exceeds the largest fencing token.
 	ProblemToken Problem = "token too large"
-	// ProblemQuota: the nodes would be more, or larger, than a quota allows.
+	// ProblemQuota: a quota on the number or size of nodes would be exceeded.
 	ProblemQuota Problem = "quota exceeded"
 	// ProblemFormat: a key has a child node that this version cannot parse.
 	ProblemFormat Problem = "unknown format"
@@ -38,21 +37,21 @@ const (
 	ProblemCapacity Problem = "too many locks"
 )
 
-// ServerError says that a call failed because of the server's set-up. It matches
-// [driver.ErrInvalid], as repeating the call does not help before somebody has
-// done something, except for [ProblemNotZooKeeper] and [ProblemQuota], which match
-// [driver.ErrNotApplied]. The call had no effect.
+// ServerError reports a failure caused by the server's configuration. The call had
+// no effect. Its error matches [driver.ErrNotApplied] for ProblemNotZooKeeper and
+// ProblemQuota. Otherwise an operator must fix the problem, and it matches
+// [driver.ErrInvalid].
 type ServerError struct {
 	Problem Problem
-	// Detail says more, or is empty.
+	// Detail explains the problem, or is empty.
 	Detail string
-	// Err is what the client or the server said, or nil.
+	// Err is the client's or the server's error, or nil.
 	Err error
 }
 
 func (e *ServerError) Error() string { return pkg.Message(string(e.Problem), e.Detail, e.Err) }
 
-// Unwrap returns what the client or the server said.
+// Unwrap returns Err.
 func (e *ServerError) Unwrap() error { return e.Err }
 
 // problem returns a permanent ServerError.

@@ -16,31 +16,28 @@ import (
 // Options configures a backend. Nil means the defaults, and so does the zero
 // value of each field.
 type Options struct {
-	// SessionTimeout is what is asked of the server; it grants no less than two
-	// and no more than twenty of its ticks, unless it is set up otherwise. A
-	// process that dies frees its locks when its session has timed out, and no
-	// lock outlasts a loss of the connection by more than about half of it. It
-	// must be between 100ms and 1h. Defaults to 20s.
+	// SessionTimeout is the timeout to request. By default the server clamps it to
+	// between 2 and 20 ticks. A dead process keeps its locks for this long, and a
+	// lock survives a disconnection of about half of it. It must be between 100ms
+	// and 1h. Defaults to 20s.
 	SessionTimeout time.Duration
-	// Chroot is a path that stands before all others, such as "/app". It must
-	// exist, or the user have the right to create it. Defaults to none.
+	// Chroot is prepended to all paths, such as "/app". It must exist, or the user
+	// must have permission to create it. Defaults to none.
 	Chroot string
-	// Root is the node that all locks are below. It is created if it is missing.
-	// All clients that are to exclude each other must use the same. Defaults to
-	// "/dlm".
+	// Root is the parent node of all locks, and is created if it is missing. Clients
+	// exclude each other only if they use the same one. Defaults to "/dlm".
 	Root string
-	// Auth is the user as "name:password", for the scheme digest. Defaults to
-	// none.
+	// Auth is "name:password" for digest authentication. Defaults to none.
 	Auth string
-	// ACL is for all nodes that are created. Every client must have the rights to
-	// read, write, create and delete them. Defaults to all rights for the user of
-	// Auth, or for everybody if there is none.
+	// ACL applies to all created nodes. Every client needs READ, WRITE, CREATE and
+	// DELETE on them. Defaults to all permissions for the user of Auth, or for
+	// everyone if Auth is empty.
 	ACL []zk.ACL
 	// Dial connects to a server. It may be called concurrently. Defaults to
 	// [net.DialTimeout].
 	Dial func(network, address string, timeout time.Duration) (net.Conn, error)
-	// TLS speaks TLS over what Dial returns. A ServerName that is empty is that of
-	// the address. Defaults to nil: plain TCP.
+	// TLS enables TLS on the connections from Dial. An empty ServerName defaults to
+	// the server's host. Nil means plain TCP.
 	TLS *tls.Config
 	// Logger receives a warning when fencing tokens restart because ZooKeeper
 	// lost data. Defaults to [slog.Default].
