@@ -16,27 +16,24 @@ import (
 
 // Options configures a [Checker]. Nil means the defaults.
 type Options struct {
-	// MaxOffset is how far the clock may be off, from 1ms to 24h. Between fine
-	// and skewed lies twice the bound of a result, a few milliseconds in one
-	// building, up to some hundred through the internet. Defaults to 500ms.
+	// MaxOffset is the largest acceptable offset, from 1ms to 24h. An offset within
+	// Result.Bound of it gives [Unknown]. That bound is a few milliseconds on a LAN
+	// and up to hundreds over the internet. Defaults to 500ms.
 	MaxOffset time.Duration
-	// Timeout is how long a server is waited for, the search for its address
-	// included, from 1ms to 30s. Defaults to 5s.
+	// Timeout limits one query, including its DNS lookup. From 1ms to 30s.
+	// Defaults to 5s.
 	Timeout time.Duration
-	// MinAnswers is how many valid answers a verdict other than [Unknown] needs,
-	// at most as many as there are servers. With less than the default, the
-	// bound of a result also rests on one of those who answered being right.
-	// Defaults to more than half of the servers.
+	// MinAnswers is the number of valid responses needed for a verdict other than
+	// [Unknown], at most the number of servers. Defaults to a majority. With fewer,
+	// Result.Bound also assumes that at least one response is correct.
 	MinAnswers int
-	// Interval is the pause between two checks of [Checker.Run], give or take a
-	// tenth at random, from 1s to 24h. After a check that could not tell, the
-	// pause is an eighth of it, but at least 1s, and doubles from then on until
-	// it has its full length again. Unless all servers are given as loopback or
-	// private IP addresses, no pause is shorter than 15s (RFC 4330). Defaults to 5m.
+	// Interval is the time between the checks of [Checker.Run], from 1s to 24h,
+	// with 10% jitter. After an [Unknown] result, it drops to an eighth (at least
+	// 1s) and then doubles up to its full length. It is at least 15s (RFC 4330)
+	// unless all servers are loopback or private IP addresses. Defaults to 5m.
 	Interval time.Duration
-	// OnChange is called when a check comes to another verdict than the one
-	// before; before the first, that is [Unknown]. It is called by the goroutine
-	// that checks, one call at a time, and holds it up; it must not call Check.
+	// OnChange is called when the verdict changes. The initial verdict is
+	// [Unknown]. It runs synchronously inside Check, so it must not call Check.
 	OnChange func(before, now Result)
 }
 
@@ -98,8 +95,8 @@ type server struct {
 	quiet         time.Time // not asked before that
 }
 
-// Checker asks NTP servers by how much this machine's clock is off. It is safe for
-// concurrent use, owns no goroutine unless asked, and needs no closing.
+// Checker measures the local clock's offset against NTP servers. It is safe for
+// concurrent use and needs no closing.
 type Checker struct {
 	opts    Options
 	query   func(ctx context.Context, address string) (answer, error)
@@ -114,13 +111,11 @@ type Checker struct {
 	state Snapshot
 }
 
-// New returns a checker that asks the given servers, each a host name or an
-// address, with ":port" unless it is 123. There must be at least one, at most 32,
-// none twice; no server is asked that is not named here. To outvote one that is
-// wrong takes three, two take five; an even number is no better than one less. Names
-// that lead to the same server are several votes for it, and are not noticed.
+// New returns a checker for 1 to 32 distinct servers, each a host or host:port.
+// The default port is 123. Three servers tolerate one wrong server, and five
+// tolerate two. Two names for the same server count as two servers.
 //
-// New asks nobody. Its errors match [dlm.ErrInvalid] and name what is wrong.
+// New sends no query. Its errors match [dlm.ErrInvalid].
 func New(servers []string, opts *Options) (*Checker, error) {
 	if len(servers) == 0 || len(servers) > maxServers {
 		return nil, invalidf("servers has %d elements, must have between 1 and %d", len(servers), maxServers)
@@ -144,10 +139,9 @@ func New(servers []string, opts *Options) (*Checker, error) {
 	return c, nil
 }
 
-// Check asks all servers and keeps the result. It takes as long as the slowest
-// server, at most Options.Timeout; if another check is under way, it comes after
-// that one. That servers do not answer is no error but part of the result. If ctx
-// ends first, the error is that of ctx, and the check counts for nothing.
+// Check queries all servers and stores the result. It waits for any running check,
+// and then takes at most Options.Timeout. Failures of servers are reported in the
+// result. If ctx ends first, Check returns its error and stores nothing.
 func (c *Checker) Check(ctx context.Context) (Result, error) {
 	if ctx == nil {
 		return Result{}, invalidf("context is nil")
@@ -242,9 +236,9 @@ func (c *Checker) keep(r Result) Result {
 	return before
 }
 
-// Run checks at once and then again and again, see Options.Interval, until ctx
-// ends; then it returns the context's error. If Run is already running, the error
-// matches [dlm.ErrInvalid]. The pauses do not go on while the machine is suspended.
+// Run checks immediately and then every Options.Interval. It returns the context's
+// error when ctx ends. If Run is already running, the error matches
+// [dlm.ErrInvalid]. Time in suspend does not count towards the interval.
 func (c *Checker) Run(ctx context.Context) error {
 	if ctx == nil {
 		return invalidf("context is nil")
@@ -282,18 +276,18 @@ func (c *Checker) pause(failures int) time.Duration {
 	return max(d-d/10+rand.N(d/5), c.minPause)
 }
 
-// Snapshot is what a [Checker] has found so far.
+// Snapshot is the current state of a [Checker].
 type Snapshot struct {
 	// Last is the last result; before the first check, the zero Result.
 	Last Result
 	// Decided is the last result that was [Fine] or [Skewed], or the zero Result.
 	Decided Result
-	// Checks counts the checks, Unknown those that could not tell.
+	// Checks counts all checks, and Unknown those with the verdict [Unknown].
 	Checks, Unknown uint64
 }
 
-// Snapshot returns what was found so far. It asks nobody and never waits for a
-// check, so it may be called for every reading of a gauge.
+// Snapshot returns the current state. It sends no query and does not wait for a
+// running check, so it can back a gauge.
 func (c *Checker) Snapshot() Snapshot {
 	c.mu.Lock()
 	s := c.state

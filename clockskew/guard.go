@@ -12,24 +12,20 @@ import (
 
 // The sentinels of a [*RefusedError].
 var (
-	// ErrSkewed: a check has found the clock to be skewed, and none since that it
-	// is fine.
+	// ErrSkewed: the latest verdict other than [Unknown] is [Skewed].
 	ErrSkewed = errors.New("clockskew: the clock is skewed")
-	// ErrUnknown: for GuardOptions.MaxUnknown no check has found the clock to be
-	// fine.
+	// ErrUnknown: no check has returned [Fine] within GuardOptions.MaxUnknown.
 	ErrUnknown = errors.New("clockskew: the clock has not been found right for too long")
 )
 
-// RefusedError says why a guard refused a new lock. The manager behind it was not
-// asked, so it matches [dlm.ErrNotApplied], and one of [ErrSkewed] and
-// [ErrUnknown].
+// RefusedError reports that a guard refused a new lock without calling the wrapped
+// manager. It matches [dlm.ErrNotApplied], and [ErrSkewed] or [ErrUnknown].
 type RefusedError struct {
 	// Op is "acquire" or "try".
 	Op string
 	// Key is the key of the call.
 	Key string
-	// Result is the one that decided for ErrSkewed, and the last one for
-	// ErrUnknown.
+	// Result is the skewed result for ErrSkewed, and the latest for ErrUnknown.
 	Result Result
 
 	reason error
@@ -39,16 +35,15 @@ func (e *RefusedError) Error() string {
 	return fmt.Sprintf("%s %q: %v: %v", e.Op, e.Key, e.reason, e.Result)
 }
 
-// Unwrap returns what the error matches.
+// Unwrap returns the reason and [dlm.ErrNotApplied].
 func (e *RefusedError) Unwrap() []error { return []error{e.reason, dlm.ErrNotApplied} }
 
 // GuardOptions configures a guard. Nil means the defaults.
 type GuardOptions struct {
-	// MaxUnknown refuses new locks, too, if for longer than this no check has
-	// found the clock to be fine, counted from the making of the guard at the
-	// earliest. At least twice Options.Interval and at most 7 days. The time
-	// that the machine is suspended does not count. Zero means that a clock of
-	// which nothing is known is trusted.
+	// MaxUnknown also refuses new locks once this long has passed since the last
+	// [Fine] result or the guard's creation, whichever is later. Time in suspend
+	// does not count. From twice Options.Interval to 7 days. By default an
+	// unverified clock is trusted.
 	MaxUnknown time.Duration
 }
 
@@ -96,9 +91,9 @@ func (g *gate) admit(op, key string) error {
 	return nil
 }
 
-// AcquireLock is [dlm.Manager.AcquireLock], or a [*RefusedError]. A call that waits
-// when the clock becomes skewed goes on waiting, and may be granted. A lock that is
-// entered again by its owner (see [dlm.WithOwner]) is a new one here.
+// AcquireLock calls [dlm.Manager.AcquireLock] or returns a [*RefusedError]. The
+// verdict is checked once, before waiting. Re-entry (see [dlm.WithOwner]) counts
+// as a new lock.
 func (g *gate) AcquireLock(ctx context.Context, key string, ttl time.Duration) (*dlm.Lock, error) {
 	if err := g.admit("acquire", key); err != nil {
 		return nil, err
@@ -106,7 +101,7 @@ func (g *gate) AcquireLock(ctx context.Context, key string, ttl time.Duration) (
 	return g.m.AcquireLock(ctx, key, ttl)
 }
 
-// TryLock is [dlm.Manager.TryLock], or a [*RefusedError].
+// TryLock calls [dlm.Manager.TryLock] or returns a [*RefusedError].
 func (g *gate) TryLock(ctx context.Context, key string, ttl time.Duration) (*dlm.Lock, error) {
 	if err := g.admit("try", key); err != nil {
 		return nil, err
@@ -124,22 +119,19 @@ func (g *gate) ExtendLock(ctx context.Context, lock *dlm.Lock, ttl time.Duration
 	return g.m.ExtendLock(ctx, lock, ttl)
 }
 
-// Guard refuses new locks of a [dlm.OptionsManager] while the clock is skewed, so
-// semaphores, read-write locks and all other patterns work through it. It owns no
-// goroutine and needs no closing: close the manager behind it. It is safe for
-// concurrent use. The errors of all methods are those of the manager behind it, or
-// a [*RefusedError].
+// Guard wraps a [dlm.OptionsManager] and refuses new locks with a [*RefusedError]
+// while the clock is skewed. All patterns work through it. It is safe for
+// concurrent use. It has no Close method; close the wrapped manager.
 //
-// The verdict is that of the last check, so [Checker.Run] must be running somewhere.
-// Once the clock was found to be skewed, locks are refused until a check finds it
-// fine: that servers do not answer does not set it right.
+// Keep [Checker.Run] running. After a [Skewed] result, only a [Fine] result admits
+// locks again; an [Unknown] one does not.
 type Guard struct {
 	*gate
 	m dlm.OptionsManager
 }
 
-// BasicGuard is [Guard] for a manager that knows no options, without Acquire,
-// GetLock and Properties.
+// BasicGuard is [Guard] for a plain [dlm.LockManager]. It lacks Acquire, GetLock,
+// DowngradeLock and Properties.
 type BasicGuard struct {
 	*gate
 }
@@ -149,8 +141,7 @@ var (
 	_ dlm.LockManager      = (*BasicGuard)(nil)
 )
 
-// NewGuard returns a guard in front of a manager. Its errors match [dlm.ErrInvalid]
-// and name what is wrong.
+// NewGuard wraps m. Its errors match [dlm.ErrInvalid].
 func NewGuard(m dlm.OptionsManager, c *Checker, opts *GuardOptions) (*Guard, error) {
 	if m == nil {
 		return nil, invalidf("manager is nil")
@@ -162,7 +153,7 @@ func NewGuard(m dlm.OptionsManager, c *Checker, opts *GuardOptions) (*Guard, err
 	return &Guard{gate: g, m: m}, nil
 }
 
-// NewBasicGuard is [NewGuard] for a manager that knows no options.
+// NewBasicGuard is [NewGuard] for a plain [dlm.LockManager].
 func NewBasicGuard(m dlm.LockManager, c *Checker, opts *GuardOptions) (*BasicGuard, error) {
 	if m == nil {
 		return nil, invalidf("manager is nil")
@@ -174,7 +165,7 @@ func NewBasicGuard(m dlm.LockManager, c *Checker, opts *GuardOptions) (*BasicGua
 	return &BasicGuard{gate: g}, nil
 }
 
-// Acquire is [dlm.Manager.Acquire], or a [*RefusedError], see AcquireLock.
+// Acquire calls [dlm.Manager.Acquire] or returns a [*RefusedError].
 func (g *Guard) Acquire(ctx context.Context, key string, ttl time.Duration, opts *dlm.AcquireOptions) (*dlm.Lock, error) {
 	op := "acquire"
 	if opts != nil && opts.NoWait {
@@ -186,10 +177,9 @@ func (g *Guard) Acquire(ctx context.Context, key string, ttl time.Duration, opts
 	return g.m.Acquire(ctx, key, ttl, opts)
 }
 
-// DowngradeLock is [dlm.Manager.DowngradeLock], which serves
-// [dlm.ReadWriteLock.Downgrade]. It is never refused, since nobody else has the key
-// meanwhile. If the manager behind the guard has no such step, the error matches
-// [errors.ErrUnsupported].
+// DowngradeLock is [dlm.Manager.DowngradeLock]. It is never refused, because the
+// caller already holds the key. If the wrapped manager cannot downgrade, the error
+// matches [errors.ErrUnsupported].
 func (g *Guard) DowngradeLock(ctx context.Context, lock *dlm.Lock) (*dlm.Lock, error) {
 	m, ok := g.m.(dlm.DowngradeManager)
 	if !ok {

@@ -7,13 +7,13 @@ import (
 	"time"
 )
 
-// Verdict is what a check made of the clock.
+// Verdict is the conclusion of a check.
 type Verdict uint8
 
-// The verdicts. Their numbers stay the same, so they may be values of a gauge.
+// The verdicts. Their values are stable, so a gauge can export them.
 const (
-	// Unknown: too few valid answers, answers that contradict each other, or a
-	// bound too wide to tell.
+	// Unknown: there were too few valid responses, they contradict each other, or
+	// the error bound is too wide.
 	Unknown Verdict = iota
 	// Fine: the clock is off by at most Options.MaxOffset.
 	Fine
@@ -33,37 +33,35 @@ func (v Verdict) String() string {
 	return fmt.Sprintf("Verdict(%d)", uint8(v))
 }
 
-// Result is what one check found. The zero Result is that of no check.
+// Result is the outcome of one check. The zero value means that none has run.
 type Result struct {
 	Verdict Verdict
-	// Offset is what must be added to this machine's clock to make it right:
-	// above zero the clock is behind, below zero ahead. It is the median of the
-	// valid answers, moved into the range that Bound describes. More than 50
-	// years are shown as 50 years. Zero if nobody answered.
+	// Offset is the correction to add to the local clock: positive if it is behind.
+	// It is the median of the valid responses, clamped to the range on which they
+	// agree and to 50 years. It is zero if no server responded.
 	Offset time.Duration
-	// Bound is by how much Offset may be wrong, if fewer than half of all
-	// servers are wrong. If answers contradict each other so that half of the
-	// servers must be wrong, it spans all that they said. Zero if nobody
-	// answered.
+	// Bound is the maximum error of Offset if fewer than half of the servers are
+	// wrong. If the responses contradict that assumption, it covers all of them. It
+	// is zero if no server responded.
 	Bound time.Duration
-	// Answers is how many valid answers there were, from Asked servers. A server
-	// that has asked to be left alone is not asked for a while.
+	// Answers counts the valid responses, and Asked the servers queried. A server
+	// that sent a kiss-of-death packet is skipped for a while.
 	Answers, Asked int
-	// Time is when the check began, by the clock that is in question; its
-	// monotonic reading is right for [time.Since].
+	// Time is the local time when the check began. It has a monotonic reading, so
+	// [time.Since] is correct even if the clock is skewed.
 	Time time.Time
-	// Errors says why servers gave no valid answer, in the order of the servers.
-	// It is the caller's own.
+	// Errors has an entry for each server without a valid response, in the order
+	// given to [New]. The caller may modify it.
 	Errors []ServerError
 
 	why string // of Unknown
 }
 
-// ServerError says why a server gave no valid answer.
+// ServerError reports why a server gave no valid response.
 type ServerError struct {
 	// Server is the server as it was given to [New].
 	Server string
-	// Err matches [context.DeadlineExceeded] if no answer came in time.
+	// Err matches [context.DeadlineExceeded] after a timeout.
 	Err error
 }
 
@@ -72,10 +70,10 @@ func (e ServerError) Error() string { return e.Server + ": " + e.Err.Error() }
 // Unwrap returns Err.
 func (e ServerError) Unwrap() error { return e.Err }
 
-// OffsetSeconds is Offset for a gauge: NaN if nobody answered.
+// OffsetSeconds returns Offset in seconds, or NaN if no server responded.
 func (r Result) OffsetSeconds() float64 { return r.seconds(r.Offset) }
 
-// BoundSeconds is Bound for a gauge: NaN if nobody answered.
+// BoundSeconds returns Bound in seconds, or NaN if no server responded.
 func (r Result) BoundSeconds() float64 { return r.seconds(r.Bound) }
 
 func (r Result) seconds(d time.Duration) float64 {
@@ -85,7 +83,7 @@ func (r Result) seconds(d time.Duration) float64 {
 	return d.Seconds()
 }
 
-// String says in a few words what was found.
+// String summarizes the result.
 func (r Result) String() string {
 	if r.Time.IsZero() {
 		return "not checked yet"

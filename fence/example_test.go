@@ -44,8 +44,7 @@ func ExampleMemory() {
 	// 7 is refused, as 8 was here
 }
 
-// The check is the first statement of the transaction that writes. (It needs a
-// database, so it is compiled only; examples/payment is a whole program.)
+// The check is the first statement of the transaction that writes.
 //
 //lint:ignore testableexamples it needs a database
 func ExampleSQL_Check() {
@@ -71,8 +70,7 @@ func ExampleSQL_Check() {
 	_ = charge // it is called within dlm.WithDistributedLock
 }
 
-// A row with a fence column of its own needs neither guard nor table. (It needs a
-// database, so it is compiled only.)
+// A row with its own token column needs no guard and no extra table.
 //
 //lint:ignore testableexamples it needs a database
 func ExampleAffected() {

@@ -1,61 +1,53 @@
-// Package fence is the resource's side of fencing tokens.
+// Package fence checks fencing tokens at the resource that a lock protects.
 //
-// A process can be stopped for longer than its lock lasts, and go on without
-// knowing that somebody else holds the lock by now. What it writes then can be
-// refused by the resource only: every lock has a [dlm.Lock.Token] that is larger
-// than those of all earlier locks of its key, the holder sends it along with
-// each write, and the resource keeps the highest token that it has seen and
-// refuses lower ones. A token is worth what the resource checks, and no more.
+// A process can pause for longer than its lease, and then write while another
+// process holds the lock. Only the resource can reject that write. Each lock has
+// a [dlm.Lock.Token] that is higher than those of all earlier locks on its key.
+// The holder sends the token with each write. A guard at the resource records
+// the highest token and rejects lower ones, atomically with the write.
 //
-// There is one guard for each kind of resource:
+// Choose the guard by where the data is:
 //
-//   - [SQL]: one statement inside the transaction that writes;
-//   - [Memory]: state of this process, and, with [Handler], what stands behind an
-//     HTTP server of one process;
-//   - [ReadHeader], [Handler], [Transport]: how the token gets from a client to a
-//     server by HTTP;
-//   - [WriteFile]: a file;
-//   - package redisfence: keys in Redis.
+//   - A SQL database: [SQL], or package [github.com/go-dlm/dlm/fence/pgxfence] with pgx.
+//   - Redis: package [github.com/go-dlm/dlm/fence/redisfence].
+//   - A file: [WriteFile].
+//   - This process: [Memory].
+//   - Behind an HTTP server: [Transport] in the client, and [Handler] or
+//     [ReadHeader] in the server.
 //
-// # What is accepted
+// # Which tokens are accepted
 //
-// A token that is at least as high as the highest one that was accepted for the
-// resource before. So a holder may write as often as it likes, and is refused
-// for good as soon as a later holder has been accepted once. That a later
-// holder exists is not known to the resource before its first write; until
-// then the earlier one is accepted, which does no harm, as the later one then
-// finds what was written, if it reads after its own token was accepted.
+// A guard accepts a token that is not lower than the highest it has accepted for
+// the resource. A holder can therefore write any number of times, until a later
+// holder's token is accepted. From then on it is always rejected.
 //
-// A token counts as seen once it was accepted, whatever becomes of the write,
-// except where check and write are one transaction that is rolled back.
+// The guard learns of a later holder only at that holder's first check. Until
+// then, the earlier holder can still write. So read the data only after your own
+// token has been accepted, or you can miss such a write.
 //
-// # What a guard cannot do
+// An accepted token stays recorded even if the write fails, unless both are in a
+// transaction that is rolled back.
 //
-//   - If check and write are not one atomic step, the check is worth nothing: the
-//     process can be stopped between them. No function here answers yes or no and
-//     leaves the write to the caller, but for those whose transaction holds both.
-//   - Two writes with the same token are not ordered. A holder that writes from
-//     several goroutines, or repeats a write whose answer got lost, must order
-//     them itself.
-//   - A write that goes around the guard is not seen.
-//   - What a holder has read before its token was accepted can be out of date when it
-//     writes: an earlier holder may have written in between. Read, and decide,
-//     after the token was accepted, in the same step or before another one.
-//   - A guard believes tokens. One that was made up, say 2^53-1, shuts out everybody
-//     else for good, so let only those send tokens who may write anyway.
-//   - A guard that has forgotten a resource accepts any token again. Never let its
-//     records expire, and do not restore them from a backup without the data.
-//   - Tokens of two stores of locks, or of two keys, cannot be compared. The same
-//     resource must always be guarded by the same key of the same store. When the
-//     locks move to another store, whose tokens may be lower, remove the records
-//     while nobody holds a lock.
-//   - Several readers (shared locks) and n permits of a semaphore are held at the same
-//     time with different tokens, so a guard would refuse all but the last one.
-//     Only exclusive locks order writers.
-//   - 0 is no token: it is refused as invalid.
+// # Limits
 //
-// What tokens rest on in each store is in docs/GUARANTEES.md: on some of them a
-// failover can take the counter back.
+//   - The check and the write must be atomic, because a process can pause between
+//     them. That is why no guard has a check outside a transaction.
+//   - Writes with the same token are not ordered. A holder that writes from
+//     several goroutines, or retries after a lost response, must order its writes.
+//   - Writes that bypass the guard are not checked.
+//   - Tokens are not authenticated. A made-up token such as 2^53-1 locks out all
+//     holders permanently, so accept tokens only from trusted writers.
+//   - A guard that has lost a resource's record accepts any token. Do not expire
+//     records, or restore them from a backup without the data.
+//   - Tokens of different keys or lock stores are not comparable. Always guard a
+//     resource with the same key in the same store. To move to another store,
+//     whose tokens may be lower, delete the records while no lock is held.
+//   - Use exclusive locks only. Read locks and semaphore permits are held
+//     concurrently with different tokens, and a guard rejects all but the newest.
+//   - The token 0 is invalid.
+//
+// On some stores a failover can reset the tokens; see docs/GUARANTEES.md in the
+// repository.
 package fence
 
 import (
@@ -76,9 +68,9 @@ const (
 	MaxToken int64 = 1<<53 - 1
 )
 
-// ErrStale says that a token was refused since a higher one has been accepted
-// before: the caller has lost its lock. Nothing was written, and to repeat the
-// call is of no use. The details are in a [*StaleError].
+// ErrStale reports that a higher token has already been accepted, so the caller
+// has lost its lock. Nothing was written, and a retry will not help. A
+// [*StaleError] has the details.
 var ErrStale = errors.New("dlm: stale fencing token")
 
 // StaleError says which token was refused. It matches [ErrStale].
@@ -101,16 +93,15 @@ func (e *StaleError) Error() string {
 // Unwrap returns [ErrStale].
 func (e *StaleError) Unwrap() error { return ErrStale }
 
-// Guard checks a token and does the write as one step. [*Memory] is one.
+// Guard checks a token and performs a write atomically. [*Memory] implements it.
 type Guard interface {
-	// Do calls fn if the token is at least as high as all that were accepted for
-	// the resource before, and returns what fn returns. Until fn has returned, no
-	// other call for the same resource is accepted. Else it returns an error that
-	// matches [ErrStale], or [dlm.ErrInvalid] if an argument is wrong, or the
-	// cause of the context's end if that came first, and has not called fn.
+	// Do calls fn if token is not lower than the highest accepted for the
+	// resource, and returns fn's error. Other calls for the resource wait until fn
+	// returns. Without calling fn, Do returns an error that matches [ErrStale] for a
+	// stale token, [dlm.ErrInvalid] for an invalid argument, or the context's cause.
 	//
-	// If fn was called, and an error is not its own, then nobody knows whether
-	// its effects last.
+	// If fn was called and Do returns an error other than fn's, the outcome of the
+	// write is unknown.
 	Do(ctx context.Context, resource string, token int64, fn func(ctx context.Context) error) error
 }
 
@@ -132,7 +123,7 @@ func Validate(resource string, token int64) error {
 func validToken(token int64) error {
 	switch {
 	case token == 0:
-		return invalidf("token is 0, which means that there is none")
+		return invalidf("token is 0; pass the lock's Token")
 	case token < 0 || token > MaxToken:
 		return invalidf("token is %d, must be from 1 to %d", token, MaxToken)
 	}

@@ -27,39 +27,32 @@ const (
 	maxFilePause = 20 * time.Millisecond
 )
 
-// WriteFile replaces the contents of a file, unless a higher token was accepted for
-// it before. It is safe among goroutines and processes of one machine, and
-// whoever reads the file sees either all of the old contents or all of the new
-// ones. perm is as in [os.WriteFile]: for a file that is not there yet, and
-// before the umask; an existing file keeps its permissions, but it gets the writer
-// as its owner.
+// WriteFile atomically replaces a file's contents, unless a higher token has been
+// accepted for the file. It is safe for concurrent use by the goroutines and
+// processes of one machine. perm applies to a new file, as in [os.WriteFile]. An
+// existing file keeps its permissions, and the writer becomes its owner.
 //
-// Beside the file are two others: name.fence has the highest token that was accepted, and
-// name.fence.lock is locked (flock) while somebody writes. The record has the
-// permissions of the file, the lock file those of perm when it is made, and whoever
-// may open that can hold up writers. Neither may be removed as long as a stale holder may exist, and
-// all have to be moved together.
+// WriteFile keeps two more files. PATH.fence holds the highest accepted token and
+// has the file's permissions. PATH.fence.lock is created with perm and locked with
+// flock during a write; anyone who can open it can block writers. Move all three
+// together, and do not delete them while a stale holder may exist.
 //
-// The order is: check, record the token, write the data to a third file,
-// rename it; each is on disk before the next begins. So a process or machine that dies
-// at any point leaves the old contents or the new ones, and never new ones whose
-// token is not on record. If WriteFile fails after the check, the token counts as
-// seen. If it fails in its last step, when the folder is synced, then the new contents
-// may be seen although they may not survive a loss of power.
+// The token is synced to disk before the data. A crash therefore leaves the old or
+// the new contents, and never new contents without their token. If WriteFile fails
+// after the check, the token may be recorded. If only the final sync of the
+// directory fails, the new contents are visible but may not survive a power loss.
 //
-// What is not guaranteed: anything, if the file is written in other ways too, or
-// on a file system that several machines share. The path must not be a symbolic
-// link, and the file must not have other names (hard links), which would go on
-// to lead to the old contents.
+// All writers must use WriteFile, on a local file system. The path must not be a
+// symbolic link. Hard links keep the old contents.
 //
-// ctx bounds the wait for other writers, who are asked for again every 20ms or
-// less, in no order; a process that is stopped while it writes keeps others
-// waiting. The error matches [ErrStale], with the path as resource; [dlm.ErrInvalid]
-// if an argument is wrong, or the path is no regular file, or ends in the name of
-// what stands beside guarded files; the context's cause;
-// [errors.ErrUnsupported] where there is no flock (on Windows, for one); or it comes from
-// the file system, or says that the record is damaged: then nobody can write
-// until it was repaired by hand.
+// ctx limits the wait for other writers, which polls at least every 20ms and is
+// not fair. A process that pauses during a write blocks the others.
+//
+// The error matches [ErrStale] for a stale token, with the path as the resource.
+// It matches [dlm.ErrInvalid] for an invalid argument, including a path that is
+// not a regular file or ends in .fence, .fence.lock or .fence.tmp. It matches
+// [errors.ErrUnsupported] on systems without flock, such as Windows. If
+// PATH.fence is corrupt, all writes fail until you repair it.
 func WriteFile(ctx context.Context, path string, data []byte, perm fs.FileMode, token int64) error {
 	w := fileWriter{path: path, perm: perm}
 	return w.write(ctx, data, token)
@@ -86,7 +79,7 @@ func (w *fileWriter) write(ctx context.Context, data []byte, token int64) (err e
 	}
 	for _, suffix := range []string{recordSuffix, lockSuffix, tempSuffix} {
 		if strings.HasSuffix(w.path, suffix) {
-			return invalidf("path %q ends in %s, as what stands beside guarded files does", w.path, suffix)
+			return invalidf("path %q ends in %s, which is reserved", w.path, suffix)
 		}
 	}
 	lock, err := w.lock(ctx)
@@ -101,7 +94,7 @@ func (w *fileWriter) write(ctx context.Context, data []byte, token int64) (err e
 	case err != nil:
 		return err
 	case !info.Mode().IsRegular():
-		return invalidf("%s is no regular file", w.path)
+		return invalidf("%s is not a regular file", w.path)
 	}
 	highest, err := w.highest()
 	if err != nil {

@@ -12,15 +12,15 @@ import (
 	"github.com/go-dlm/dlm"
 )
 
-// The header fields. They are the same in requests and in answers.
+// The HTTP headers of requests and responses.
 const (
 	// HeaderKey names the resource, percent-encoded as by [url.PathEscape]. Most
 	// often it is the key of the lock.
 	HeaderKey = "Dlm-Fence-Key"
 	// HeaderToken is the token, in decimal digits.
 	HeaderToken = "Dlm-Fence-Token"
-	// HeaderHighest is, in an answer that refuses a stale token, the token that
-	// was accepted before, or 0 if it is not known. It marks such answers.
+	// HeaderHighest marks a response that rejects a stale token. Its value is the
+	// highest accepted token, or 0 if that is unknown.
 	HeaderHighest = "Dlm-Fence-Highest"
 )
 
@@ -28,8 +28,8 @@ const (
 // matches [dlm.ErrInvalid], too.
 var ErrNoToken = fmt.Errorf("%w: the request has no fencing token", dlm.ErrInvalid)
 
-// SetHeader puts resource and token into the header of a request. The error
-// matches [dlm.ErrInvalid] if one of them is wrong; the header is then as it was.
+// SetHeader adds the resource and the token to a request's header. If either is
+// invalid, the header is unchanged and the error matches [dlm.ErrInvalid].
 func SetHeader(h http.Header, resource string, token int64) error {
 	if err := Validate(resource, token); err != nil {
 		return err
@@ -39,14 +39,13 @@ func SetHeader(h http.Header, resource string, token int64) error {
 	return nil
 }
 
-// ReadHeader gets resource and token out of the header of a request. If there
-// are none, the error is [ErrNoToken]; if only one of them is there, or one of
-// them twice, or malformed, it matches [dlm.ErrInvalid].
+// ReadHeader returns the resource and the token in a request's header. If both
+// are absent, the error is [ErrNoToken]. If one is absent, repeated or malformed,
+// the error matches [dlm.ErrInvalid].
 //
-// It is for servers whose data are in a store that others write to, too: pass
-// both on to the guard of that store, and answer with [WriteError] if that
-// refuses. The client has chosen both, so make sure that the resource is the one
-// that the request is about.
+// Use it in a server whose data is in a database: pass both values to the
+// database's guard, and respond to a rejection with [WriteError]. The client
+// chooses the resource, so verify that it is the one the request modifies.
 func ReadHeader(h http.Header) (resource string, token int64, err error) {
 	keys, tokens := h.Values(HeaderKey), h.Values(HeaderToken)
 	if len(keys) == 0 && len(tokens) == 0 {
@@ -72,43 +71,37 @@ func ReadHeader(h http.Header) (resource string, token int64, err error) {
 func parseToken(text string) (int64, error) {
 	token, err := strconv.ParseInt(text, 10, 64)
 	if err != nil || token < 0 || strconv.FormatInt(token, 10) != text {
-		return 0, fmt.Errorf("%.30q is no number in decimal digits", text)
+		return 0, fmt.Errorf("%.30q is not a decimal number", text)
 	}
 	return token, nil
 }
 
 // HandlerOptions are options of [Handler].
 type HandlerOptions struct {
-	// Resource returns the name of what a request writes to, from its path, say.
-	// A request that names another one is answered with 400. By default the
-	// client is believed; then one that names the wrong resource, or a new one
-	// each time, is not held back by the guard.
+	// Resource returns the name of the resource that a request modifies, for
+	// example from its path. A request whose header names another one gets status
+	// 400. By default the header is trusted, so a client can bypass the guard by
+	// naming a different resource.
 	Resource func(*http.Request) string
 }
 
-// Handler returns a handler that serves only requests whose token the guard
-// accepts, each as one step with its check, so one at a time for each resource.
-// It answers others with
+// Handler returns middleware that calls next inside [Guard.Do], so requests for
+// one resource run one at a time. It checks requests of every method; wrap only
+// the handlers that write. Rejected requests get one of these responses:
 //
-//   - 412 (Precondition Failed), with [HeaderHighest], if the token is stale;
-//   - 428 (Precondition Required) if there is none;
-//   - 400 (Bad Request) if it is malformed, or the resource is another one than the
-//     options say;
-//   - 503 (Service Unavailable) if the guard did not accept it for another reason,
-//     such as the end of the request's context while it waited.
+//   - 412 Precondition Failed, with [HeaderHighest]: the token is stale.
+//   - 428 Precondition Required: there is no token.
+//   - 400 Bad Request: a header is malformed or names the wrong resource.
+//   - 503 Service Unavailable: the guard failed, for example because the
+//     request's context ended while it waited.
 //
-// It checks every request that it gets, whatever the method; so put it before the
-// handlers that write.
+// Work that continues after next returns is not guarded. A slow client blocks the
+// resource, so set the server's timeouts. A [*Memory] guard is correct only for a
+// single server with its data in memory; otherwise use [ReadHeader].
 //
-// What is not guaranteed: what next leaves to be done after it has returned is not
-// covered. A client that sends its request slowly keeps others from the
-// resource; bound that by the time-outs of the server. With a [*Memory] guard the
-// server must be the only one, and its data must not outlast it. Where
-// data are in a database, use [ReadHeader] and the guard of the database.
-//
-// If the guard fails after next has returned, the connection is cut, as an
-// answer would claim too much. A nil guard or handler panics; nil options mean the
-// defaults.
+// If the guard fails after next has returned, the outcome is unknown and the
+// connection is aborted. Handler panics if guard or next is nil. Nil options mean
+// the defaults.
 func Handler(guard Guard, next http.Handler, opts *HandlerOptions) http.Handler {
 	if guard == nil || next == nil {
 		panic("fence: Handler: guard or handler is nil")
@@ -152,9 +145,8 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// WriteError answers a request whose token was not accepted, with the status
-// that [Handler] would choose for the error, and its text where it concerns the
-// client. The error must not be nil.
+// WriteError responds to a rejected request with the status that [Handler] uses
+// for err, which must not be nil. The text of an internal error is not sent.
 func WriteError(w http.ResponseWriter, err error) {
 	var stale *StaleError
 	switch {
@@ -172,8 +164,8 @@ func WriteError(w http.ResponseWriter, err error) {
 	}
 }
 
-// ResponseError returns a [*StaleError] if an answer says that the request's token
-// was stale, and nil for any other answer, good or bad. It does not touch the body.
+// ResponseError returns a [*StaleError] if resp rejects a stale token, and nil for
+// every other response, including other failures. It does not read the body.
 func ResponseError(resp *http.Response) error {
 	if resp == nil || resp.StatusCode != http.StatusPreconditionFailed {
 		return nil
@@ -190,23 +182,18 @@ func ResponseError(resp *http.Response) error {
 	return &StaleError{Resource: resource, Token: token, Highest: highest}
 }
 
-// Transport adds the key and the token of the lock in a request's context (see
-// [dlm.LockFromContext]) to the request. [ResponseError] tells whether the server
-// refused it. The zero value is ready for use; it is safe for concurrent use.
+// Transport adds the key and token of the lock in a request's context (see
+// [dlm.LockFromContext]) to its headers. A rejection is an ordinary response;
+// detect it with [ResponseError]. The zero value is ready to use, and is safe for
+// concurrent use.
 //
-// Without an exclusive lock in its context, or with one of the header fields set
-// already, a request is sent as it is. If the lock is no longer held, it is not
-// sent, and the error is that of [dlm.Lock.Err]; it can be lost while the request
-// is on its way, too.
+// A request is sent unchanged if its context has no exclusive lock, or if it
+// already has one of the headers. If the lock has ended, the request fails with
+// [dlm.Lock.Err] and is not sent. The lock can also end while it is in flight.
 //
-// A permit of a semaphore looks like an exclusive lock here; do not send requests
-// with the context of one, see the package comment.
-//
-// Headers are added to all requests, also those that follow a redirect to
-// another host. Only the innermost lock of a context is used.
-//
-// A stale token is no error of the round trip, since by the contract of
-// [http.RoundTripper] no answer of a server is.
+// Only the context's innermost lock is used. The headers are also sent after a
+// redirect to another host. Do not use the context of a semaphore permit:
+// Transport cannot distinguish it from an exclusive lock.
 type Transport struct {
 	// Base sends the requests. Defaults to [http.DefaultTransport].
 	Base http.RoundTripper
@@ -238,7 +225,7 @@ func (t *Transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	return base.RoundTrip(r)
 }
 
-// CloseIdleConnections closes those of the base, if it has the method.
+// CloseIdleConnections closes the idle connections of Base, if it supports that.
 func (t *Transport) CloseIdleConnections() {
 	if base, ok := t.Base.(interface{ CloseIdleConnections() }); ok {
 		base.CloseIdleConnections()

@@ -6,26 +6,23 @@ import (
 	"sync"
 )
 
-// ErrFull says that a [Memory] guard has no room for one more resource. Nothing
-// was written.
+// ErrFull reports that a [Memory] guard has reached MaxResources. Nothing was
+// written.
 var ErrFull = errors.New("dlm: too many fenced resources")
 
 // MemoryOptions are options of [NewMemory].
 type MemoryOptions struct {
-	// MaxResources is how many resources the guard knows at most. A further one
-	// is refused with [ErrFull], as to forget another one would accept its stale
-	// holders again. Defaults to no bound.
+	// MaxResources limits the number of resources. Further ones fail with
+	// [ErrFull], because evicting a record would admit stale holders again.
+	// Defaults to no limit.
 	MaxResources int
 }
 
-// Memory is a guard for what lives in this process. It is safe for concurrent
-// use.
+// Memory guards data that is held in this process. It is safe for concurrent use.
 //
-// It forgets everything with the process. That is right if the resource does so,
-// too; if the resource lasts longer, or other processes write to it, then the
-// check belongs where the data are. While the process lives, it never forgets a
-// resource (about 200 bytes each, and the name) unless told to, see
-// [Memory.Forget].
+// Its records end with the process. If the data is persistent or other processes
+// write to it, check tokens where the data is stored instead. A record takes about
+// 200 bytes plus the name, and stays until [Memory.Forget].
 type Memory struct {
 	most int
 
@@ -46,9 +43,8 @@ type memoryResource struct {
 
 var _ Guard = (*Memory)(nil)
 
-// NewMemory returns a guard that has seen nothing. Nil options mean the
-// defaults. It returns an error that matches [dlm.ErrInvalid] if MaxResources is
-// negative.
+// NewMemory returns an empty guard. Nil options mean the defaults. The error
+// matches [dlm.ErrInvalid] if MaxResources is negative.
 func NewMemory(opts *MemoryOptions) (*Memory, error) {
 	g := &Memory{resources: make(map[string]*memoryResource)}
 	if opts != nil {
@@ -60,14 +56,13 @@ func NewMemory(opts *MemoryOptions) (*Memory, error) {
 	return g, nil
 }
 
-// Do implements [Guard]. One function at a time runs for a resource, also for
-// the same token. So a higher token waits for the function of a lower one that
-// was accepted before: were it let in, the lower one's write could come last. A
-// function that never returns therefore bars its resource; it should end with
-// its context. A token that is known to be stale is refused without waiting.
+// Do implements [Guard]. It runs one function at a time per resource, even for
+// the same token. A higher token waits for a running function, whose write could
+// otherwise land last, so fn should return when its context ends. A token that is
+// already stale is rejected without waiting.
 //
-// A function must not call Do for the same resource: that waits for itself until
-// its context ends. If fn panics, its turn ends, and the panic goes on.
+// fn must not call Do for the same resource; that blocks until the context ends.
+// If fn panics, the resource is unlocked and the panic continues.
 //
 // The error can also match [ErrFull].
 func (g *Memory) Do(ctx context.Context, resource string, token int64, fn func(ctx context.Context) error) error {
@@ -142,8 +137,8 @@ func (g *Memory) leave(resource string, r *memoryResource) {
 	}
 }
 
-// Highest returns the highest token that was accepted for a resource, or 0. It
-// is for looking, not for deciding: it can be out of date when it is returned.
+// Highest returns the highest accepted token of a resource, or 0. The result can
+// be outdated at once, so use it only for diagnostics.
 func (g *Memory) Highest(resource string) int64 {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -153,10 +148,9 @@ func (g *Memory) Highest(resource string) int64 {
 	return 0
 }
 
-// Forget forgets a resource, and says whether it did: not while a call for it
-// waits or runs. After that any token is accepted, so forget only what nobody
-// can write to again, as it has been removed for good and its name will not be
-// used anew.
+// Forget deletes a resource's record and reports whether it did. It does nothing
+// while a call for the resource is waiting or running. Afterwards any token is
+// accepted, so call it only for a resource that will never be written again.
 func (g *Memory) Forget(resource string) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()

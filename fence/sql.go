@@ -18,9 +18,9 @@ const (
 	PostgreSQL Dialect = iota + 1
 	// SQLite is SQLite 3.24 or newer.
 	SQLite
-	// MySQL is MariaDB or MySQL, with InnoDB, and one node that is written to: in
-	// a cluster with several, two transactions that meet can both be accepted. It
-	// is tested on MariaDB.
+	// MySQL is MariaDB or MySQL with InnoDB and a single writable node. A
+	// multi-primary cluster can accept two concurrent transactions. Only MariaDB
+	// is tested.
 	MySQL
 )
 
@@ -39,27 +39,25 @@ func (d Dialect) String() string {
 
 // SQLOptions are options of [NewSQL].
 type SQLOptions struct {
-	// Table is the table of the records: a name, or a schema (with MySQL, a
-	// database) and a name with a dot between them. A name has small letters,
-	// digits and underscores, does not begin with a digit, and has at most 63
-	// bytes. It is quoted, so that any word will do. Defaults to "dlm_fence".
+	// Table stores the highest tokens. It is "name" or "schema.name"; in MySQL the
+	// schema is a database. Each part has up to 63 lowercase letters, digits and
+	// underscores, and does not start with a digit. Reserved words are allowed.
+	// Defaults to "dlm_fence".
 	Table string
 }
 
-// SQL is a guard for what is written by transactions of a database. Its table
-// must be in the same database as the data. See [SQL.Schema]. It is safe for
-// concurrent use.
+// SQL guards writes in database transactions. Its table must be in the same
+// database as the data; see [SQL.Schema]. It is safe for concurrent use.
 //
-// Rows of which each has a fence column of its own need neither this guard nor
-// its table, but one more condition, see [Affected].
+// A row with its own token column needs no guard; see [Affected].
 type SQL struct {
 	dialect               Dialect
 	schema, admit, lookUp string
 }
 
-// Tx is a transaction, such as [*sql.Tx]. A guard neither commits nor rolls it
-// back. The methods for that are here to keep out [*sql.DB], on which the check
-// would be a transaction of its own, and so worth nothing.
+// Tx is a transaction, such as [*sql.Tx]. The guard never calls Commit or
+// Rollback. They exclude [*sql.DB], which would commit the check separately
+// from the write.
 type Tx interface {
 	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
 	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
@@ -96,16 +94,16 @@ func (e sqlExecutor) QueryInt64(ctx context.Context, query string, args ...any) 
 
 var tableName = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,62}(\.[a-z_][a-z0-9_]{0,62})?$`)
 
-// NewSQL returns a guard. Nil options mean the defaults. It returns an error that
-// matches [dlm.ErrInvalid] if there is no such dialect, or the name of the table
-// is not as it must be. The database is not asked.
+// NewSQL returns a guard without contacting the database. Nil options mean the
+// defaults. The error matches [dlm.ErrInvalid] if the dialect or the table name
+// is invalid.
 func NewSQL(dialect Dialect, opts *SQLOptions) (*SQL, error) {
 	table := "dlm_fence"
 	if opts != nil && opts.Table != "" {
 		table = opts.Table
 	}
 	if !tableName.MatchString(table) {
-		return nil, invalidf("Table is %q, must be a name in small letters, with or without a schema", table)
+		return nil, invalidf("Table is %q, must be a lowercase name or schema.name", table)
 	}
 	quote := `"`
 	if dialect == MySQL {
@@ -134,38 +132,35 @@ func NewSQL(dialect Dialect, opts *SQLOptions) (*SQL, error) {
 		// The newest version, which a plain SELECT need not see.
 		g.lookUp = "SELECT token FROM " + table + " WHERE resource = ? FOR UPDATE"
 	default:
-		return nil, invalidf("there is no %v", dialect)
+		return nil, invalidf("unknown dialect %v", dialect)
 	}
 	return g, nil
 }
 
-// Schema returns the statement that creates the table unless it is there. To
-// make it part of your migrations is better than to run it at every start:
-// PostgreSQL lets one of two sessions that do so at the same time fail. The name of a
-// resource is kept as bytes. A row must not be removed as long as anybody could
-// write to its resource with an old token.
+// Schema returns the statement that creates the table if it does not exist. Run
+// it in a migration rather than at startup: in PostgreSQL it can fail when two
+// sessions run it concurrently.
+//
+// The table has one row per resource. Do not delete a row while a process could
+// still write with an old token.
 func (g *SQL) Schema() string { return g.schema }
 
-// Check checks a token within the transaction that writes. If it returns nil,
-// then nobody else passes Check for the resource until the transaction has
-// ended; and the token is recorded if it is committed. Make it the transaction's
-// first statement, and roll back if it fails.
+// Check checks the token in the transaction that writes. Make it the first
+// statement, and roll back if it fails. After a successful Check, other checks of
+// the resource wait until the transaction ends. The commit records the token, and
+// can still fail.
 //
-// What is not guaranteed: that the write is accepted, before the transaction is
-// committed. And a process that is stopped within its transaction keeps the later
-// holder waiting until it goes on, or the database ends its session
-// (idle_in_transaction_session_timeout of PostgreSQL). So keep the
-// transaction short, and nothing in it that waits for others.
+// Keep the transaction short. A process that pauses inside it blocks the next
+// holder until it resumes or the database ends its session (in PostgreSQL, after
+// idle_in_transaction_session_timeout).
 //
-// The error matches [ErrStale] if a higher token was accepted before, and
-// [dlm.ErrInvalid] if an argument is wrong. All other errors are those of the
-// database: with REPEATABLE READ or SERIALIZABLE, two transactions that meet can
-// fail to be serialized; with SQLite the database can be busy; with MySQL there
-// can be a deadlock. Whoever repeats the transaction then is refused or accepted
-// as any other.
+// The error matches [ErrStale] if a higher token has been accepted, and
+// [dlm.ErrInvalid] if an argument is invalid. Other errors come from the database.
+// After a serialization failure, SQLITE_BUSY or a MySQL deadlock, retry the whole
+// transaction.
 //
-// It is right at READ COMMITTED and all higher levels. (At READ UNCOMMITTED,
-// which only MySQL has, it is, too, though what the transaction reads may not be.)
+// Check is correct at every isolation level. At MySQL's READ UNCOMMITTED, the
+// transaction's own reads may still be dirty.
 func (g *SQL) Check(ctx context.Context, tx Tx, resource string, token int64) error {
 	if tx == nil {
 		return invalidf("transaction is nil")
@@ -226,24 +221,20 @@ func (g *SQL) Statement(resource string, token int64) (query string, args []any,
 	return g.admit, []any{[]byte(resource), token}, nil
 }
 
-// Affected turns the number of rows that a conditional write has changed into a
-// verdict: nil if it is 1 or more, and a [*StaleError] if it is 0. It is for
-// [SQL.Statement], and for rows with a fence column of their own:
+// Affected interprets the row count of a conditional write. It returns nil for
+// one or more rows, and a [*StaleError] for none. Use it with [SQL.Statement], or
+// for a row with its own token column (bigint NOT NULL DEFAULT 0):
 //
 //	UPDATE item SET stock = $1, fence = $2 WHERE id = $3 AND fence <= $2
 //
-// where fence is a bigint that is not null, 0 at first, and the row is there: one
-// that is missing looks the same as a stale token. As check and write are one
-// statement, no transaction is needed for a single row. Whoever reads the row
-// before, to compute what to write, must have shown the token by then, or do
-// both in one transaction after [SQL.Check]; else what it writes can rest on what
-// an earlier holder was about to overwrite.
+// One such statement needs no transaction. A missing row is reported as a stale
+// token. If the new value depends on a read, store the token in the row before
+// reading, or use [SQL.Check]. Otherwise an earlier holder can write in between.
 //
-// MySQL counts only rows that have really changed, unless the client asks for
-// those that were found (clientFoundRows of go-sql-driver), which it must do here.
+// With MySQL, the client must count matched rows instead of changed rows
+// (clientFoundRows in go-sql-driver).
 //
-// A negative number is an error, but no stale token: a driver that cannot count
-// cannot be used.
+// A negative count returns an error that matches [errors.ErrUnsupported].
 func Affected(resource string, token, rows int64) error {
 	switch {
 	case rows < 0:

@@ -14,8 +14,8 @@ import (
 
 // Options configures a [Locker]. Nil means the defaults.
 type Options struct {
-	// Prefix begins the names of all jobs, so that they meet no other locks of
-	// the store. All schedulers must use the same. Defaults to "gocron/".
+	// Prefix is prepended to job names to form lock keys. All schedulers must use
+	// the same one. Defaults to "gocron/".
 	Prefix string
 }
 
@@ -37,14 +37,13 @@ var (
 	_ gocron.Elector = (*Elector)(nil)
 )
 
-// NewLocker returns a locker. A job that begins to run on one node is not begun
-// on another for as long as it runs, nor within the minimum hold from its
-// beginning. That must be longer than three times the skew between the schedulers,
-// and shorter than the time from the beginning of a run to that of the next, or
-// runs are left out; an interval less twice the skew is the upper end.
+// NewLocker returns a locker. After a job starts on one node, no other node starts
+// it until it has finished and minHold has passed since its start.
 //
-// All schedulers must give a job the same name, and its own: see
-// [gocron.WithName].
+// minHold must exceed three times the skew between the schedulers. It must be
+// below the job's interval minus twice the skew, or runs are skipped.
+//
+// Give each job a unique name that is the same on all nodes, with [gocron.WithName].
 func NewLocker(m dlm.LockManager, minHold time.Duration, opts *Options) (*Locker, error) {
 	l := &Locker{m: m, minHold: minHold, prefix: defaultPrefix, jobs: make(map[string]*dlm.Once)}
 	if opts != nil && opts.Prefix != "" {
@@ -57,8 +56,8 @@ func NewLocker(m dlm.LockManager, minHold time.Duration, opts *Options) (*Locker
 	return l, nil
 }
 
-// Lock implements [gocron.Locker]. If another node has begun the run, the error
-// matches [dlm.ErrHeld]; gocron skips the run, whatever the error is.
+// Lock implements [gocron.Locker]. If another node has claimed the run, the error
+// matches [dlm.ErrHeld]. gocron skips the run after any error.
 func (l *Locker) Lock(ctx context.Context, job string) (gocron.Lock, error) {
 	once, err := l.job(job)
 	if err != nil {
@@ -84,9 +83,9 @@ func (l *Locker) job(name string) (*dlm.Once, error) {
 	return once, err
 }
 
-// Wait waits until no job runs and none is held any more, or until ctx ends,
-// whose error it then returns. Shut the scheduler down first. It is needed
-// before the process ends where a hold does not outlast it: see [dlm.Once].
+// Wait blocks until all jobs and their minimum holds have ended, or returns the
+// context's error. On stores whose locks end with the process, call it after
+// shutting down the scheduler and before exiting; see [dlm.Once].
 func (l *Locker) Wait(ctx context.Context) error {
 	l.mu.Lock()
 	var jobs []*dlm.Once
@@ -116,15 +115,15 @@ func (l lock) Unlock(ctx context.Context) error {
 	return l.claim.End(ctx)
 }
 
-// ErrNotLeader is what an [Elector] answers on nodes that do not lead.
+// ErrNotLeader is returned by [Elector.IsLeader] on a node that is not the leader.
 var ErrNotLeader = errors.New("gocronlock: another node leads")
 
 // Elector is a [gocron.Elector]. It is safe for concurrent use.
 type Elector struct{ election *dlm.LeaderElection }
 
-// NewElector returns an elector whose scheduler runs jobs while its node leads.
-// The election must be run by the caller (see [dlm.LeaderElection.Start]), and be
-// stopped after the scheduler.
+// NewElector returns an elector that lets a scheduler run jobs while its node is
+// the leader. The caller starts the election (see [dlm.LeaderElection.Start]) and
+// stops it after the scheduler.
 func NewElector(election *dlm.LeaderElection) (*Elector, error) {
 	if election == nil {
 		return nil, fmt.Errorf("%w: election is nil", dlm.ErrInvalid)
@@ -132,7 +131,7 @@ func NewElector(election *dlm.LeaderElection) (*Elector, error) {
 	return &Elector{election}, nil
 }
 
-// IsLeader implements [gocron.Elector]. It asks no store.
+// IsLeader implements [gocron.Elector]. It does not contact the store.
 func (e *Elector) IsLeader(context.Context) error {
 	if !e.election.IsLeader() {
 		return ErrNotLeader

@@ -89,7 +89,7 @@ func (r *runs) check(t *testing.T, n int) {
 	}
 }
 
-// TTL8: schedulers that are apart run a job of no time once a tick.
+// Schedulers with skewed clocks run an instantaneous job once per tick.
 func TestLocker(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := memlock.NewStore()

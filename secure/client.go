@@ -13,8 +13,8 @@ import (
 
 type clientKey struct{}
 
-// WithClient returns a context that names the client for whom calls are made. The
-// code that authenticates clients calls it; whatever it says is believed.
+// WithClient returns a context that identifies the calling client. Call it after
+// authenticating the client; the wrapper trusts the id.
 func WithClient(ctx context.Context, id string) context.Context {
 	return context.WithValue(ctx, clientKey{}, id)
 }

@@ -1,31 +1,25 @@
-// Package secure decides who may have which locks, how many, and for how long:
-// admission in front of any lock manager, for a server whose clients are not all
-// well-behaved.
+// Package secure adds admission control to a lock manager: allowed keys, TTL
+// bounds, rate limits and quotas per client. Use it in a server that takes locks
+// on behalf of clients it does not fully trust.
 //
-// [New] wraps a manager and a [Policy]. Every call is made for a client, whom the
-// context names (see [WithClient]). Before the manager and its store are asked, the
-// call is checked against the client's rate, its keys, the bounds on its
-// arguments, and the number of locks that it has already. What is refused costs no
-// call to the store; the error is a [*DeniedError], which says which bound was
-// met, and when to come again.
+// [New] wraps a manager with a [Policy]. Each call's context identifies a client;
+// see [WithClient]. A call that violates the policy does not reach the store. It
+// returns a [*DeniedError], which names the limit and says when to retry.
 //
-// # What counts
+// # Quotas
 //
-// A lock counts from before the store is asked until its Done channel closes, by
-// whatever way it ends: released here or by [dlm.Lock.Release], expired, taken by
-// force, closed with its manager. Each handle of a nested lock counts as one. An
-// acquisition that fails, is cancelled or panics counts no longer when it returns.
+// A lock counts against the quotas from the start of its acquisition until its
+// Done channel closes, however it ends. Each re-entry counts as another lock. An
+// acquisition that fails, is cancelled or panics stops counting when it returns.
 //
-// # What is not guaranteed
+// # Limits
 //
-//   - All limits are those of one wrapper in one process. Three servers with one
-//     policy admit three times as much in all; nothing is written to the store.
-//   - The wrapper authenticates nobody. It believes [WithClient], or Policy.Client.
-//   - A [dlm.Lock] is as good as a key: code of this process that has one can
-//     release and extend it by its own methods, past the policy. Nor does the
-//     policy bind those who have the manager itself.
-//   - A client that never releases keeps its locks for ever if the manager renews
-//     them, as many as it may have, unless Policy.MaxHold is set.
-//   - Clients are fair to each other in what they may have, not in the order of
-//     service: that is the store's queue.
+//   - Limits apply to one wrapper in one process, and are not stored. Three
+//     servers with the same policy admit three times as much.
+//   - The wrapper does not authenticate. It trusts [WithClient] or Policy.Client.
+//   - Code in this process can bypass the policy through the methods of a
+//     [dlm.Lock] or of the wrapped manager.
+//   - Automatic renewal keeps a lock forever if its client never releases it. Set
+//     Policy.MaxHold to prevent that.
+//   - The policy does not reorder waiters. The store's queue decides who is next.
 package secure

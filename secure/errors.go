@@ -9,25 +9,25 @@ import (
 	"github.com/go-dlm/dlm"
 )
 
-// The sentinels that callers match with [errors.Is]. Every [*DeniedError] matches
-// ErrDenied, and at most one of the others; what is wrong in itself, such as a TTL
-// out of bounds, matches [dlm.ErrInvalid] besides.
+// Errors to match with [errors.Is]. Every [*DeniedError] matches ErrDenied and at
+// most one of the others. An invalid argument, such as a TTL out of bounds, also
+// matches [dlm.ErrInvalid].
 var (
 	// ErrDenied: the policy refused the call.
 	ErrDenied = errors.New("secure: denied")
-	// ErrUnknownClient: the context names no client, or none that is accepted.
+	// ErrUnknownClient: the context has no client, or the client was rejected.
 	ErrUnknownClient = errors.New("secure: unknown client")
-	// ErrForbidden: the key, or the lock, is not the client's.
+	// ErrForbidden: the client may not use the key or does not hold the lock.
 	ErrForbidden = errors.New("secure: forbidden")
-	// ErrRateLimited: too many calls. DeniedError.RetryAfter says when the next is
-	// admitted if no other comes before.
+	// ErrRateLimited: too many calls. DeniedError.RetryAfter is the earliest time
+	// at which a retry can succeed.
 	ErrRateLimited = errors.New("secure: rate limited")
-	// ErrQuota: too many locks or acquisitions. DeniedError.RetryAfter is a guess.
+	// ErrQuota: too many locks or acquisitions. DeniedError.RetryAfter is an estimate.
 	ErrQuota = errors.New("secure: quota used up")
 )
 
-// Reason says which rule refused a call. There are no others than these, so a
-// Reason may label a metric.
+// Reason names the rule that denied a call. The set is fixed, so it is suitable
+// as a metric label.
 type Reason string
 
 // The reasons of a [DeniedError], and the sentinels that they match.
@@ -69,20 +69,19 @@ func (r Reason) sentinel() error {
 // quotaPause is the RetryAfter of quotas. When a lock ends cannot be known.
 const quotaPause = time.Second
 
-// DeniedError says why the policy refused a call. The store was not asked, except
-// for ReasonWait: then it was, and nothing is left there unless the error that
-// carries it says so. It matches [ErrDenied] and the sentinel of its reason.
+// DeniedError reports that the policy denied a call. It matches [ErrDenied] and
+// the sentinel of its reason. The call did not reach the store, except with
+// ReasonWait, which is like an acquisition whose context timed out.
 type DeniedError struct {
-	// Op is "acquire", "try", "get", "extend" or "release".
+	// Op is "acquire", "try", "get", "extend", "downgrade" or "release".
 	Op string
-	// Client is the client's id, or empty if it is not known. One that is too
-	// long is cut.
+	// Client is the client's id, truncated if too long, or empty if unknown.
 	Client string
-	// Key is the key of the call. One that is too long is cut.
+	// Key is the call's key, truncated if too long.
 	Key string
-	// Reason says which rule it was.
+	// Reason is the rule that denied the call.
 	Reason Reason
-	// Detail names the bound and its value for people.
+	// Detail describes the limit and its value in words.
 	Detail string
 	// RetryAfter is how long to wait before the call is made again, for rates
 	// and quotas; otherwise zero.
@@ -110,7 +109,7 @@ func (e *DeniedError) Error() string {
 	return b.String()
 }
 
-// Unwrap returns what the error matches.
+// Unwrap returns [ErrDenied], the reason's sentinel and Err.
 func (e *DeniedError) Unwrap() []error {
 	all := []error{ErrDenied}
 	if s := e.Reason.sentinel(); s != nil {

@@ -3,28 +3,26 @@ package secure
 // EventKind is the kind of an [Event].
 type EventKind uint8
 
-// What observers are told. For every EventAdmitted there is one EventGranted or one
-// EventFailed after it; for every EventGranted, one EventEnded after it. So the
-// number of acquisitions under way is EventAdmitted less EventGranted and
-// EventFailed, and that of locks held EventGranted less EventEnded; both are exact
-// when all is at rest, and [Manager.Stats] has them exactly at any time.
+// The kinds of events. Each EventAdmitted is followed by one EventGranted or
+// EventFailed, and each EventGranted by one EventEnded. Gauges derived from events
+// can lag; [Manager.Stats] is always exact.
 const (
-	// EventDenied: a call was refused. Reason says why. With ReasonWait it comes
-	// besides EventFailed.
+	// EventDenied: the policy denied a call. With ReasonWait, an EventFailed
+	// follows.
 	EventDenied EventKind = iota + 1
-	// EventAdmitted: an acquisition goes on to the manager.
+	// EventAdmitted: an acquisition was passed to the wrapped manager.
 	EventAdmitted
-	// EventGranted: it got the lock.
+	// EventGranted: an admitted acquisition succeeded.
 	EventGranted
-	// EventFailed: it got none.
+	// EventFailed: an admitted acquisition failed.
 	EventFailed
-	// EventEnded: a lock is no longer held, whatever the reason. It may be told
-	// some time after it happened.
+	// EventEnded: a lock was released or lost. It is delivered asynchronously.
 	EventEnded
 )
 
-// Event is what an [Observer] is told. Client and Key are what came from outside,
-// cut as in [DeniedError]; do not make them labels of a metric.
+// Event describes a decision of the policy or the end of a lock. Client and Key
+// are untrusted input, truncated as in [DeniedError]. Do not use them as metric
+// labels.
 type Event struct {
 	Kind   EventKind
 	Client string
@@ -33,13 +31,12 @@ type Event struct {
 	Reason Reason
 }
 
-// Observer is told of what a [Manager] admits and refuses: for metrics and logs. What
-// becomes of locks is told in more detail by the [dlm.Observer] of the manager
-// behind it.
+// Observer receives a [Manager]'s events, for metrics and logs. The wrapped
+// manager's [dlm.Observer] has more detail about the locks.
 //
-// Observe is called from many goroutines at once: EventEnded from one of its own,
-// the others from the caller's, which it holds up if it blocks. A panic is
-// swallowed. It may use the manager.
+// Observe is called concurrently. EventEnded arrives on a goroutine of its own,
+// and the other events block the caller until Observe returns. Observe may call
+// the manager. Its panics are discarded.
 type Observer interface {
 	Observe(Event)
 }
@@ -53,12 +50,12 @@ func (g *gate) observe(e Event) {
 	g.policy.Observer.Observe(e)
 }
 
-// Stats is what is counted at one moment, for all clients together.
+// Stats holds the current counts for all clients together.
 type Stats struct {
-	// Held is the number of locks held, every handle of a nested lock counting.
+	// Held is the number of locks held, including each re-entry.
 	Held int
-	// Waiting is the number of acquisitions under way.
+	// Waiting is the number of acquisitions in progress.
 	Waiting int
-	// Clients is the number of clients remembered.
+	// Clients is the number of clients tracked; see Policy.MaxClients.
 	Clients int
 }

@@ -11,8 +11,7 @@ import (
 	"github.com/go-dlm/dlm"
 )
 
-// Unlimited switches a bound off, in those fields of [Policy] and [Limits] that
-// say so.
+// Unlimited disables a limit, in the fields of [Policy] and [Limits] that allow it.
 const Unlimited = -1
 
 // MaxClientLen is the greatest length of a client's id in bytes.
@@ -25,85 +24,77 @@ const maxCount = 1 << 30
 // the zero value of each field. It is copied when the wrapper is made. Its
 // functions must be safe for concurrent use.
 type Policy struct {
-	// Client finds out for whom a call is made. It gets the context of the call;
-	// for ReleaseLock one that does not end, because a lock is to be released
-	// after its client has gone. A client without an id, "", has the id
-	// Anonymous. An error refuses the call. Defaults to [ClientFromContext].
+	// Client returns the id of the calling client. An error denies the call, and
+	// an empty id selects Anonymous. For ReleaseLock the context is never
+	// cancelled, so that a lock can be released after its client has disconnected.
+	// Defaults to [ClientFromContext].
 	Client func(ctx context.Context) (string, error)
-	// Anonymous is the id of clients without one, who share its limits and may
-	// release each other's locks; no client that is known should have the same.
-	// Defaults to refusing them.
+	// Anonymous is the id for callers without one. They share its limits and can
+	// release each other's locks, so no real client should have this id. By default
+	// such callers are denied.
 	Anonymous string
-	// MaxClients is how many clients are remembered, at less than a kilobyte
-	// each. As others come, those without locks and waiting calls are forgotten
-	// when that makes no difference to their rate; and, if there are too many, the
-	// one that was away for longest, who may then make a burst of calls again. If
-	// all of them have locks or wait, a further one is refused. From 1 to 2^30.
-	// Defaults to 10,000.
+	// MaxClients limits the clients that are tracked, at under a kilobyte each.
+	// At the limit, the least recently seen client without locks or acquisitions is
+	// evicted, which resets its rate limit. If there is none, the new client is
+	// denied. From 1 to 2^30. Defaults to 10,000.
 	MaxClients int
 
-	// KeyPattern is a regular expression (see [regexp/syntax]) that keys match
-	// as a whole. Defaults to printable characters without spaces,
+	// KeyPattern is a regular expression (see [regexp/syntax]) that must match the
+	// whole key. Defaults to printable characters without spaces,
 	// `[\pL\pM\pN\pP\pS]+`.
 	KeyPattern string
 	// MaxKeyLen is the greatest length of a key in bytes, from 1 to
 	// [dlm.MaxKeyLen], which is the default.
 	MaxKeyLen int
-	// Prefix is what the client's keys must begin with; if it is false, the client
-	// has no keys at all. End it in a separator: "a" is also a prefix of what
-	// belongs to "ab". See [OwnPrefix]. The prefix is required, not added: keys
-	// are the same here, in [dlm.Lock], in errors, and in the store. Defaults to
-	// all keys for all clients.
+	// Prefix returns the prefix that a client's keys must have, or false to deny
+	// all keys. End it in a separator, since "a" also matches the keys of "ab"; see
+	// [OwnPrefix]. The prefix is checked, not added to the key. By default every
+	// client may use every key.
 	Prefix func(client string) (prefix string, ok bool)
 
-	// MinTTL and MaxTTL bound the time to live that may be asked for, by
-	// ExtendLock, too. From 1ms to [dlm.MaxTTL]. The store may grant more where
-	// it has a floor. Default to 1s and 5m.
+	// MinTTL and MaxTTL bound the TTL of acquisitions and extensions. A store with
+	// a minimum TTL may grant more. From 1ms to [dlm.MaxTTL]. They default to 1s
+	// and 5m.
 	MinTTL, MaxTTL time.Duration
 	// MaxWait bounds how long an acquisition may take, waiting in the queue
 	// included. From 1ms to [dlm.MaxTTL], or Unlimited. Defaults to 1m.
 	MaxWait time.Duration
-	// MaxHold bounds how long a lock may be held in all, renewals included: then
-	// it is lost with ReasonMaxHold. It replaces LockConfig.MaxHold of the
-	// manager; a caller may ask for less, but not for more. From 1ms to
-	// [dlm.MaxTTL]. Defaults to what LockConfig and the caller say.
+	// MaxHold limits how long a lock is held, including renewals. The lock is then
+	// lost with [dlm.ReasonMaxHold]. It overrides the manager's LockConfig.MaxHold,
+	// and a caller may only request less. From 1ms to [dlm.MaxTTL]. By default
+	// the policy sets no limit.
 	MaxHold time.Duration
 	// MaxPermits bounds AcquireOptions.Limit, the capacity of semaphores. From
 	// 1 to 2^30. Defaults to 1,000.
 	MaxPermits int
-	// Resize lets a client change the capacity of a semaphore for all who use it at that
-	// moment, see [dlm.Semaphore.Resize]. Defaults to what Resize does elsewhere: it waits
-	// until nobody uses the other capacity.
+	// Resize lets clients change the capacity of a semaphore that is in use. By
+	// default, [dlm.Semaphore.Resize] waits until the semaphore is idle.
 	Resize bool
 
-	// PerClient limits each client by itself. Defaults to 100 calls a second,
-	// 1,000 locks held and 100 acquisitions under way.
+	// PerClient limits each client. Defaults to 100 calls a second, 1,000 locks and
+	// 100 acquisitions in progress.
 	PerClient Limits
 	// Total limits all clients together. Defaults to 10,000 calls a second,
-	// 100,000 locks held and 10,000 acquisitions under way.
+	// 100,000 locks and 10,000 acquisitions in progress.
 	Total Limits
 
-	// Observer is told of what is admitted and refused. Defaults to nobody.
+	// Observer receives events. It may be nil.
 	Observer Observer
 }
 
-// Limits bounds what one client does, or all of them. A zero field means the
-// default, Unlimited no bound.
+// Limits holds the rate limit and quotas of one client, or of all together. A zero
+// field means the default. Rate, Held and Waiting can be [Unlimited].
 type Limits struct {
-	// Rate is how many calls a second are admitted in the long run. Acquisitions
-	// and GetLock count, whatever becomes of them. ExtendLock counts for the client
-	// only and not in all, so that no client can make another lose its locks.
-	// ReleaseLock does not count and is never refused for a limit.
+	// Rate is the sustained number of calls per second. Acquisitions and GetLock
+	// count, even if they fail. ExtendLock counts only per client, so that no
+	// client can make another lose its locks. ReleaseLock does not count.
 	Rate float64
-	// Burst is how many calls are admitted at once after a pause, from 1 to 2^30.
-	// Defaults to the calls of one second, at least 1. It must be zero if Rate is
-	// Unlimited.
+	// Burst is the size of the rate's token bucket, from 1 to 2^30. It defaults to
+	// Rate, rounded up, and must be zero if Rate is Unlimited.
 	Burst int
-	// Held is how many locks may be held at once, up to 2^30. An acquisition
-	// under way counts, since it may become a lock at any time.
+	// Held limits the locks held plus the acquisitions in progress, up to 2^30.
 	Held int
-	// Waiting is how many acquisitions may be under way at once, in a queue or on
-	// their way to the store and back, up to 2^30.
+	// Waiting limits the acquisitions in progress, queued or not, up to 2^30.
 	Waiting int
 }
 
@@ -121,9 +112,10 @@ const (
 	defaultMaxPermits = 1_000
 )
 
-// OwnPrefix is a Policy.Prefix that gives every client the keys that begin with
-// its id and the separator, such as "billing:". Clients with the separator in their
-// id have no keys: "a:b:" lies within "a:". An empty separator gives nobody keys.
+// OwnPrefix returns a Policy.Prefix that gives each client the keys that start
+// with its id and the separator, such as "billing:". A client whose id contains
+// the separator gets no keys, because "a:b:" would overlap "a:". With an empty
+// separator, no client gets any.
 func OwnPrefix(separator string) func(client string) (string, bool) {
 	return func(client string) (string, bool) {
 		return client + separator, separator != "" && !strings.Contains(client, separator)
@@ -149,11 +141,11 @@ func (p *Policy) withDefaults() (Policy, *regexp.Regexp, error) {
 	}
 	// By itself first: "a)|(b" would be well-formed within the brackets.
 	if _, err := regexp.Compile(out.KeyPattern); err != nil {
-		return out, nil, invalidf("Policy.KeyPattern is no regular expression: %w", err)
+		return out, nil, invalidf("Policy.KeyPattern is not a valid regular expression: %w", err)
 	}
 	pattern, err := regexp.Compile(`\A(?:` + out.KeyPattern + `)\z`)
 	if err != nil {
-		return out, nil, invalidf("Policy.KeyPattern is no regular expression: %w", err)
+		return out, nil, invalidf("Policy.KeyPattern is not a valid regular expression: %w", err)
 	}
 	for _, f := range []struct {
 		name     string

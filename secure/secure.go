@@ -10,23 +10,23 @@ import (
 	"github.com/go-dlm/dlm/driver"
 )
 
-// Manager admits calls to a [dlm.OptionsManager], so that semaphores, read-write
-// locks and all other patterns work through it. It owns no goroutine and needs no
-// closing: close the manager behind it. It is safe for concurrent use.
+// Manager applies a [Policy] to a [dlm.OptionsManager]. All patterns, including
+// semaphores and read-write locks, work through it. It is safe for concurrent use.
+// It has no Close method; close the wrapped manager.
 //
-// The errors of all methods are those of the manager behind it, or a
-// [*DeniedError]; a nil context is one that matches [dlm.ErrInvalid]. A panic of the
-// manager behind it, or of a function of the [Policy], goes on to the caller.
+// Its methods return the wrapped manager's errors or a [*DeniedError]. For a nil
+// context the error matches [dlm.ErrInvalid]. Panics of the wrapped manager and of
+// the policy's functions reach the caller.
 //
-// Owners for re-entry (see [dlm.WithOwner]) are those of one client: two clients
-// with the same owner exclude each other.
+// Owner ids for re-entry (see [dlm.WithOwner]) are scoped to a client: two clients
+// with the same owner id exclude each other.
 type Manager struct {
 	*gate
 	m dlm.OptionsManager
 }
 
-// Basic admits calls to a [dlm.LockManager] that knows no options: [Manager] without
-// Acquire, GetLock and Properties.
+// Basic is [Manager] for a plain [dlm.LockManager]. It lacks Acquire, GetLock,
+// DowngradeLock and Properties.
 type Basic struct {
 	*gate
 }
@@ -36,8 +36,8 @@ var (
 	_ dlm.LockManager      = (*Basic)(nil)
 )
 
-// New returns a wrapper of the manager, whose policy a nil p leaves at the defaults.
-// The error matches [dlm.ErrInvalid] and names the field that is wrong.
+// New wraps m with a policy. A nil p means the defaults. The error matches
+// [dlm.ErrInvalid] and names the invalid field.
 func New(m dlm.OptionsManager, p *Policy) (*Manager, error) {
 	if m == nil {
 		return nil, invalidf("manager is nil")
@@ -49,8 +49,8 @@ func New(m dlm.OptionsManager, p *Policy) (*Manager, error) {
 	return &Manager{gate: g, m: m}, nil
 }
 
-// NewBasic is [New] for a manager that knows no options. It refuses Policy.MaxHold,
-// which it could not pass on.
+// NewBasic is [New] for a plain [dlm.LockManager]. Policy.MaxHold must be zero,
+// because that interface cannot pass it on.
 func NewBasic(m dlm.LockManager, p *Policy) (*Basic, error) {
 	if m == nil {
 		return nil, invalidf("manager is nil")
@@ -80,9 +80,9 @@ func (g *gate) plain(
 	return c.acquire(ctx, func(ctx context.Context) (*dlm.Lock, error) { return ask(ctx, key, ttl) })
 }
 
-// ReleaseLock is [dlm.Manager.ReleaseLock] for a lock that the client of the context
-// acquired here; any other is refused with ReasonNotHolder. No rate and no quota
-// refuses it. It may be repeated, also after the lock was lost.
+// ReleaseLock is [dlm.Manager.ReleaseLock]. It fails with ReasonNotHolder unless
+// the context's client acquired the lock through this wrapper. Rates and quotas do
+// not apply. It can be called again, also after the lock was lost.
 func (g *gate) ReleaseLock(ctx context.Context, lock *dlm.Lock) error {
 	if ctx == nil {
 		return invalidf("context is nil")
@@ -100,9 +100,9 @@ func (g *gate) ReleaseLock(ctx context.Context, lock *dlm.Lock) error {
 	return g.m.ReleaseLock(ctx, lock)
 }
 
-// ExtendLock is [dlm.Manager.ExtendLock] for a lock that the client of the context
-// acquired here; any other is refused with ReasonNotHolder. It counts for the rate
-// of the client, not for that of all.
+// ExtendLock is [dlm.Manager.ExtendLock]. It fails with ReasonNotHolder unless the
+// context's client acquired the lock through this wrapper. It counts against the
+// client's rate, but not the total rate.
 func (g *gate) ExtendLock(ctx context.Context, lock *dlm.Lock, ttl time.Duration) error {
 	if lock == nil {
 		return invalidf("lock is nil")
@@ -125,29 +125,26 @@ func (g *gate) ExtendLock(ctx context.Context, lock *dlm.Lock, ttl time.Duration
 	return g.m.ExtendLock(ctx, lock, ttl)
 }
 
-// Stats returns what is counted at this moment.
+// Stats returns the current counts.
 func (g *gate) Stats() Stats {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return Stats{Held: g.held, Waiting: g.waiting, Clients: len(g.table.clients)}
 }
 
-// AcquireLock is [dlm.Manager.AcquireLock] for the client of the context. When
-// Policy.MaxWait is over before ctx ends, the error is a [*DeniedError] with
-// ReasonWait, and matches [context.DeadlineExceeded], and [dlm.ErrHeld] if the key
-// was held.
+// AcquireLock is [dlm.Manager.AcquireLock] for the context's client. After
+// Policy.MaxWait it returns a [*DeniedError] with ReasonWait. That error matches
+// [context.DeadlineExceeded], and also [dlm.ErrHeld] if the key was held.
 func (m *Manager) AcquireLock(ctx context.Context, key string, ttl time.Duration) (*dlm.Lock, error) {
 	return m.Acquire(ctx, key, ttl, nil)
 }
 
-// TryLock is [dlm.Manager.TryLock] for the client of the context. It is bounded as
-// AcquireLock is.
+// TryLock is [dlm.Manager.TryLock] for the context's client. Policy.MaxWait applies.
 func (m *Manager) TryLock(ctx context.Context, key string, ttl time.Duration) (*dlm.Lock, error) {
 	return m.Acquire(ctx, key, ttl, &dlm.AcquireOptions{NoWait: true})
 }
 
-// Acquire is [dlm.Manager.Acquire] for the client of the context. It is bounded as
-// AcquireLock is.
+// Acquire is [dlm.Manager.Acquire] for the context's client. Policy.MaxWait applies.
 func (m *Manager) Acquire(ctx context.Context, key string, ttl time.Duration, opts *dlm.AcquireOptions) (*dlm.Lock, error) {
 	var o dlm.AcquireOptions
 	if opts != nil {
@@ -180,12 +177,10 @@ func (m *Manager) Acquire(ctx context.Context, key string, ttl time.Duration, op
 	return c.acquire(ctx, func(ctx context.Context) (*dlm.Lock, error) { return m.m.Acquire(ctx, key, ttl, &o) })
 }
 
-// DowngradeLock is [dlm.Manager.DowngradeLock], which serves
-// [dlm.ReadWriteLock.Downgrade], for a lock that the client of the context acquired
-// here; any other is refused with ReasonNotHolder. The read lock counts in the place
-// of the write lock, so no quota refuses it. It counts for the rate of the client, not
-// for that of all. If the manager behind this one has no such step, the error matches
-// [errors.ErrUnsupported].
+// DowngradeLock is [dlm.Manager.DowngradeLock], which [dlm.ReadWriteLock.Downgrade]
+// calls. It has the same holder check and rate limit as ExtendLock. The read lock
+// replaces the write lock in the quotas. If the wrapped manager cannot downgrade,
+// the error matches [errors.ErrUnsupported].
 func (m *Manager) DowngradeLock(ctx context.Context, lock *dlm.Lock) (*dlm.Lock, error) {
 	if lock == nil {
 		return nil, invalidf("lock is nil")
@@ -207,8 +202,8 @@ func (m *Manager) DowngradeLock(ctx context.Context, lock *dlm.Lock) (*dlm.Lock,
 	return c.replace(lock, func() (*dlm.Lock, error) { return inner.DowngradeLock(ctx, lock) })
 }
 
-// GetLock is [dlm.Manager.GetLock] for the client of the context, who must be allowed
-// to use the key. It shows locks of other clients on that key, too.
+// GetLock is [dlm.Manager.GetLock] for a key that the context's client may use. The
+// result includes other clients' locks on that key.
 func (m *Manager) GetLock(ctx context.Context, key string) (*dlm.LockInfo, error) {
 	if _, err := m.admit(ctx, "get", key); err != nil {
 		return nil, err
@@ -216,19 +211,17 @@ func (m *Manager) GetLock(ctx context.Context, key string) (*dlm.LockInfo, error
 	return m.m.GetLock(ctx, key)
 }
 
-// AcquireLock is [dlm.Manager.AcquireLock] for the client of the context, bounded as
-// [Manager.AcquireLock] is.
+// AcquireLock is like [Manager.AcquireLock].
 func (b *Basic) AcquireLock(ctx context.Context, key string, ttl time.Duration) (*dlm.Lock, error) {
 	return b.plain(ctx, "acquire", key, ttl, b.m.AcquireLock)
 }
 
-// TryLock is [dlm.Manager.TryLock] for the client of the context, bounded as
-// AcquireLock is.
+// TryLock is like [Manager.TryLock].
 func (b *Basic) TryLock(ctx context.Context, key string, ttl time.Duration) (*dlm.Lock, error) {
 	return b.plain(ctx, "try", key, ttl, b.m.TryLock)
 }
 
-// Properties describes the store, and what the policy lets clients do with it.
+// Properties describes the store, without the features that the policy forbids.
 func (m *Manager) Properties() driver.Properties {
 	p := m.m.Properties()
 	p.Resize = p.Resize && m.policy.Resize

@@ -1,6 +1,6 @@
-// Package redisfence guards keys of a Redis with fencing tokens: one script
-// checks the token and does the write. Package fence says what a guard promises
-// and what it cannot do.
+// Package redisfence checks fencing tokens for writes to Redis. One Lua script
+// checks the token and performs the write. Package [fence] describes what a guard
+// guarantees.
 //
 //	guard, err := redisfence.New(client, nil)
 //	if err != nil {
@@ -8,35 +8,30 @@
 //	}
 //	err = dlm.WithDistributedLock(ctx, m, "account:42", 30*time.Second, func(ctx context.Context) error {
 //		token := dlm.LockFromContext(ctx).Token
-//		return guard.Set(ctx, "account:42", state, token, 0) // matches fence.ErrStale if it came too late
+//		return guard.Set(ctx, "account:42", state, token, 0) // fence.ErrStale: a later holder has written
 //	})
 //
-// # What is kept
+// # Records
 //
-// For each resource one string with the highest token that was accepted, under
-// the prefix and the resource's name: "dlm:fence:{account:42}". It is in the
-// same slot of a cluster as the resource's key.
+// Each resource has one string key with its highest accepted token, such as
+// "dlm:fence:{account:42}". In a cluster it is in the resource's slot.
 //
-// It has no expiry, on purpose. A stale holder is one that was away for longer
-// than anybody thought possible; as soon as the record is gone, what it writes is
-// accepted. The cost is one small key for each resource that was ever written.
-// Remove it together with a resource that will never be written again.
+// Records never expire, because a stale holder can return after any time. Delete
+// a record only together with a resource that will never be written again.
 //
-// # What is not guaranteed
+// # Limits
 //
-// A Redis that evicts keys (any maxmemory-policy that begins with allkeys) drops
-// records, too. A failover to a replica that lags behind, or a restart without
-// persistence, takes the record back together with the data: a stale holder whose
-// refusal was forgotten that way may write again, until the next holder writes. A
-// record that was removed by hand, by FLUSHDB for instance, accepts anything. Clients
-// that write to the key in other ways are not held back.
+// A stale token is accepted if its record is lost. Eviction (any allkeys
+// maxmemory-policy) and FLUSHDB delete records. A failover to a lagging replica,
+// or a restart without persistence, rolls them back with the data; a stale holder
+// can then write until the current one does. Writes that bypass the guard are not
+// checked.
 //
-// go-redis repeats a command whose answer did not come (MaxRetries, 3 times by
-// default). A repeated [Guard.Set] is harmless as long as the holder writes one
-// value after another, and waits for each answer; a script that adds something is
-// not: set MaxRetries to -1, or make it safe to repeat.
+// go-redis retries a command after a lost response, three times by default. That
+// is safe for [Guard.Set] if the holder waits for each write before the next.
+// For a script that is not idempotent, set the client's MaxRetries to -1.
 //
-// [New] refuses a Ring with several shards. The client must not send scripts to
+// [New] rejects a Ring with several shards. The client must not send scripts to
 // replicas.
 package redisfence
 
@@ -76,8 +71,8 @@ const staleMark = "DLMSTALE "
 
 // Options are options of [New].
 type Options struct {
-	// Prefix begins the names of records. All who write to a resource must use
-	// the same. It has no braces, is UTF-8, and has at most 128 bytes. Defaults to
+	// Prefix is prepended to the keys of the records. All writers of a resource
+	// must use the same one. Up to 128 bytes of UTF-8 without braces. Defaults to
 	// "dlm:fence:".
 	Prefix string
 }
@@ -91,9 +86,8 @@ type Guard struct {
 	surveyor *redisclient.Surveyor
 }
 
-// New returns a guard over a client, which stays the caller's. Nil options mean
-// the defaults. Nothing is sent. The error matches [dlm.ErrInvalid] if an argument
-// is wrong.
+// New returns a guard without contacting Redis. The caller closes the client. Nil
+// options mean the defaults. The error matches [dlm.ErrInvalid].
 func New(client redis.UniversalClient, opts *Options) (*Guard, error) {
 	if client == nil {
 		return nil, invalidf("client is nil")
@@ -117,15 +111,14 @@ func New(client redis.UniversalClient, opts *Options) (*Guard, error) {
 	return g, nil
 }
 
-// Set sets a key to a value if the token is at least as high as all that were
-// accepted for the key before. The value is anything that go-redis takes. A ttl
-// of 0 means that the key has no expiry; else it is at least 1ms, and whole
-// milliseconds count. The expiry is that of the key only; that of the record of
-// its token is never.
+// Set sets key to value, unless a higher token has been accepted for the key. The
+// value can have any type that go-redis accepts. A ttl of 0 means no expiry.
+// Otherwise it must be at least 1ms, and is truncated to milliseconds. The token's
+// record never expires.
 //
-// The error matches [fence.ErrStale] if the token is too low, and is then a
-// [*fence.StaleError]; [dlm.ErrInvalid] if an argument is wrong; otherwise it is
-// go-redis's, and unless Redis has said no, the key may have been set.
+// A stale token returns a [*fence.StaleError], and an invalid argument an error
+// that matches [dlm.ErrInvalid]. Other errors come from go-redis. After a network
+// error the key may have been set.
 func (g *Guard) Set(ctx context.Context, key string, value any, token int64, ttl time.Duration) error {
 	if ttl < 0 || ttl > 0 && ttl < time.Millisecond {
 		return invalidf("ttl is %v, must be 0 or at least 1ms", ttl)
@@ -133,15 +126,14 @@ func (g *Guard) Set(ctx context.Context, key string, value any, token int64, ttl
 	return g.Run(ctx, setScript, []string{key}, []any{value, ttl.Milliseconds()}, key, token).Err()
 }
 
-// Script is a Lua script with a check before it. It is made by [NewScript], and
-// safe for concurrent use.
+// Script is a Lua script preceded by a token check. Create it with [NewScript].
+// It is safe for concurrent use.
 type Script struct{ source, sha string }
 
-// NewScript returns a script for [Guard.Run]. In it, KEYS and ARGV are what Run
-// was given. Redis keeps every script that differs, so make it once and give it
-// what changes as arguments. The error matches [dlm.ErrInvalid] if the source is
-// empty, or begins with a shebang line (#!lua), which would have to come before
-// the check.
+// NewScript returns a script for [Guard.Run], which supplies its KEYS and ARGV.
+// Redis caches every distinct script, so create it once and pass variable data as
+// arguments. The error matches [dlm.ErrInvalid] if the source is empty or starts
+// with a shebang line (#!lua).
 func NewScript(source string) (*Script, error) {
 	switch {
 	case strings.TrimSpace(source) == "":
@@ -162,19 +154,18 @@ func mustScript(source string) *Script {
 	return s
 }
 
-// Run checks the token and runs a script as one step. If the token is lower than
-// one that was accepted for the resource before, then the script does not run,
-// and the error of the command is a [*fence.StaleError]. The token counts as seen
-// also if the script fails.
+// Run atomically checks the token and runs the script. If a higher token has been
+// accepted for the resource, the script does not run and the command's error is a
+// [*fence.StaleError]. An accepted token stays recorded even if the script fails.
 //
-// The resource need not be one of the keys. In a cluster all keys, and the
-// resource's name, must be in one slot: give them the same part in braces. The same
-// applies behind a sharding proxy, which must honour hash tags. A
-// resource with braces that are no such part, such as "a}b" or "{}", is refused.
+// The resource need not be one of the keys. In a cluster or behind a sharding
+// proxy, the resource and all keys must have the same hash tag, and the proxy must
+// honour hash tags. A resource with a closing brace but no hash tag, such as "a}b"
+// or "{}", is invalid.
 //
-// Otherwise the error matches [dlm.ErrInvalid] if an argument is wrong, or is
-// go-redis's, [redis.Nil] included; unless Redis has said no, the script may have
-// run.
+// The error matches [dlm.ErrInvalid] for an invalid argument. Other errors,
+// including [redis.Nil], come from go-redis. After a network error the script may
+// have run.
 func (g *Guard) Run(
 	ctx context.Context, script *Script, keys []string, args []any, resource string, token int64,
 ) *redis.Cmd {
@@ -256,7 +247,7 @@ func (g *Guard) record(resource string, token int64) (string, error) {
 		return g.prefix + "{" + tag + "}:" + resource, nil
 	}
 	if strings.Contains(resource, "}") {
-		return "", invalidf("resource %q has a brace but no hash tag, so that nothing can be kept in its slot", resource)
+		return "", invalidf("resource %q has a brace but no valid hash tag, so its record cannot share its slot", resource)
 	}
 	return g.prefix + "{" + resource + "}", nil
 }

@@ -150,8 +150,8 @@ func TestManager(t *testing.T) {
 	})
 }
 
-// RES4: two managers that take, leave, lose and re-enter locks for a while agree
-// with the store when they come to rest.
+// After two managers have acquired, released, lost and re-entered locks at
+// random, the metrics agree with the store.
 func TestManagersUnderChaos(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -17,16 +17,15 @@ const namespace = "dlm"
 // Options configures a [Collector]. A nil *Options means the defaults, and so
 // does the zero value of each field. It is copied when the collector is made.
 type Options struct {
-	// KeyClass sorts a key into a class, which becomes the label "class", such
-	// as "payment" for "payment:42". It must be safe for concurrent use and
-	// give the same key the same class every time. An empty class, and a call
-	// that panics, count as "other". Defaults to no such label.
+	// KeyClass maps a key to the value of the label "class", such as "payment" for
+	// "payment:42". It must be deterministic and safe for concurrent use. An empty
+	// result or a panic gives "other". By default there is no such label.
 	KeyClass func(key string) string
-	// MaxClasses bounds the classes: once there are as many, every further one
-	// counts as "other". It has no effect without KeyClass. Defaults to 100.
+	// MaxClasses limits the number of classes; further ones become "other". It has
+	// no effect without KeyClass. Defaults to 100.
 	MaxClasses int
-	// LatencyBuckets are the upper bounds, in seconds and rising, of the
-	// acquisition and the wait histogram. Defaults to 0.5ms up to 60s.
+	// LatencyBuckets are the buckets of the acquisition and wait histograms, in
+	// seconds and in increasing order. The default spans 0.5ms to 60s.
 	LatencyBuckets []float64
 	// HoldBuckets are those of the hold histogram. Defaults to 1ms up to 6h.
 	HoldBuckets []float64
@@ -170,8 +169,7 @@ func (c *Collector) Collect(ch chan<- prometheus.Metric) {
 	}
 }
 
-// Observe implements [dlm.Observer]. It never blocks for long, and keeps
-// nothing of the event.
+// Observe implements [dlm.Observer]. It does no I/O and does not retain the event.
 func (c *Collector) Observe(e dlm.Event) {
 	backend := clean(e.Backend)
 	var class string

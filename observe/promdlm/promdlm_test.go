@@ -218,7 +218,7 @@ func TestLint(t *testing.T) {
 	}
 }
 
-// RES4: nothing is counted twice, or left out.
+// No event is counted twice or dropped.
 func TestEveryEventCountsOnce(t *testing.T) {
 	t.Parallel()
 	conflict := &dlm.LockConflictError{Key: "k"}
@@ -317,7 +317,7 @@ func TestFixedSets(t *testing.T) {
 	}
 }
 
-// RES3: series must not grow with keys and owners, however odd they are.
+// The number of series does not grow with keys and owners.
 func TestCardinality(t *testing.T) {
 	t.Parallel()
 	const few, owners = 1_000, 1_000
@@ -388,8 +388,8 @@ func TestCardinality(t *testing.T) {
 	}
 }
 
-// RES4: the gauges must be right at rest after any mixture of events, and never
-// below zero on the way, though a loss may be told before the grant.
+// The gauges are exact after any mix of events. They are never negative, even
+// if a loss is reported before its grant.
 func TestGaugesUnderChaos(t *testing.T) {
 	t.Parallel()
 	const goroutines, lives = 8, 2_000
