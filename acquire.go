@@ -8,28 +8,11 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/lease"
 )
 
-// errLate says that a grant was over before its answer came.
+// errLate reports a lease that expired before the response arrived.
 var errLate = errors.New("dlm: the lease expired before the store responded; use a longer TTL")
-
-// ctxErr is why a context ended. It matches the context's error and its cause.
-func ctxErr(ctx context.Context) error {
-	err, cause := ctx.Err(), context.Cause(ctx)
-	if err == nil || cause == nil || errors.Is(err, cause) {
-		return err
-	}
-	return fmt.Errorf("%w: %w", err, cause)
-}
-
-// unlost is why a call about a lock that is held was not made, without the cause of the
-// context if that is the end of a lock: it is that of another one.
-func unlost(ctx context.Context, err error) error {
-	if errors.Is(err, ErrLost) || errors.Is(err, ErrReleased) {
-		return ctx.Err()
-	}
-	return err
-}
 
 // acquire implements Acquire.
 func (m *Manager) acquire(ctx context.Context, key string, ttl time.Duration, opts *AcquireOptions) (*Lock, error) {
@@ -49,7 +32,7 @@ func (m *Manager) acquire(ctx context.Context, key string, ttl time.Duration, op
 		a.label = cmp.Or(opts.Label, a.label)
 		a.resize = opts.Resize && req.Limit > 1 && m.resizer != nil
 	}
-	l, err := a.enter(ctx)
+	l, err := a.acquire(ctx)
 	e := Event{Kind: EventAcquired, Key: key, Mode: req.Mode, Waited: a.queued, Duration: m.clock.now() - began, Err: err}
 	if err != nil {
 		e.Kind = EventAcquireFailed
@@ -60,7 +43,7 @@ func (m *Manager) acquire(ctx context.Context, key string, ttl time.Duration, op
 	return l, err
 }
 
-// prepare checks the arguments of an acquisition before anything is sent.
+// prepare validates the arguments, and returns the request and the maximum hold time.
 func (m *Manager) prepare(key string, ttl time.Duration, opts *AcquireOptions) (driver.Request, time.Duration, error) {
 	maxHold := m.cfg.MaxHold
 	if opts != nil && opts.MaxHold > 0 {
@@ -76,176 +59,53 @@ func (m *Manager) prepare(key string, ttl time.Duration, opts *AcquireOptions) (
 	return req, maxHold, err
 }
 
-// acquisition is one call of Acquire.
+// acquisition is the state of one call of Acquire.
 type acquisition struct {
-	m       *Manager
-	req     driver.Request
-	maxHold time.Duration
-	label   string
-	resize  bool // the limit of the request is to be put in force
-	from    int  // in the place of this one, or 0
+	m        *Manager
+	req      driver.Request
+	maxHold  time.Duration
+	label    string
+	resize   bool // the request may replace the key's limit
+	oldLimit int  // the limit that the next request replaces, or 0
 
-	asked    instant // start of the last Acquire that the store answered
-	ticket   int64   // from that answer
-	ups      int     // listener.ups before it
-	traces   bool    // the store may hold a ticket or a grant of ours
-	queued   bool    // we have waited
-	waiting  instant // since then
 	waiter   *waiter
-	failures int // failed calls in a row
-	lastErr  error
-	conflict *LockConflictError // the last refusal
+	ticket   lease.Ticket // from the last refusal
+	epoch    int          // subscription.epoch before the last request
+	queued   bool         // the call has waited in the key's queue
+	queuedAt instant
+
+	needsWithdrawal bool // the store may have a ticket or a grant for this call
+	failures        int  // consecutive failed requests
+	lastErr         error
+	conflict        *LockConflictError // the last refusal
 }
 
-// enter takes the lock, by re-entry if the context's owner has it already.
-func (a *acquisition) enter(ctx context.Context) (*Lock, error) {
-	owner := OwnerFromContext(ctx)
-	if owner == "" {
-		g, err := a.run(ctx)
-		if err != nil {
-			return nil, err
-		}
-		return a.m.admit(g)
+func (a *acquisition) acquire(ctx context.Context) (*Lock, error) {
+	if owner := OwnerFromContext(ctx); owner != "" {
+		return a.acquireAs(ctx, owner)
 	}
-	m, key := a.m, ownedKey{key: a.req.Key, owner: owner}
-	a.req.Party = m.party(owner)
-	for {
-		m.mu.Lock()
-		o := m.owned[key]
-		if o == nil {
-			o = &owned{ready: make(chan struct{})}
-			m.owned[key] = o
-			m.mu.Unlock()
-			return a.enterFirst(ctx, key, o)
-		}
-		m.mu.Unlock()
-		select {
-		case <-o.ready:
-		default:
-			if !a.req.Enqueue {
-				return nil, &LockConflictError{Key: a.req.Key}
-			}
-		}
-		select {
-		case <-o.ready:
-		case <-ctx.Done():
-			return nil, fmt.Errorf("%w: %w", &LockConflictError{Key: a.req.Key}, ctxErr(ctx))
-		case <-m.ctx.Done():
-			return nil, ErrClosed
-		}
-		if o.g == nil {
-			continue
-		}
-		l, err := m.reenter(ctx, o.g, &a.req, a.maxHold)
-		if l != nil || err != nil {
-			return l, err
-		}
-	}
-}
-
-// enterFirst takes the lock for an owner that does not have it yet. Others of
-// the same owner wait for the outcome.
-func (a *acquisition) enterFirst(ctx context.Context, key ownedKey, o *owned) (l *Lock, err error) {
-	m := a.m
-	defer func() {
-		if l == nil {
-			m.mu.Lock()
-			if m.owned[key] == o {
-				delete(m.owned, key)
-			}
-			m.mu.Unlock()
-		}
-		close(o.ready)
-	}()
 	g, err := a.run(ctx)
 	if err != nil {
 		return nil, err
 	}
-	g.owned = &key
-	o.g = g
-	if l, err = m.admit(g); err != nil {
-		o.g = nil
-	}
-	return l, err
+	return a.m.admit(g)
 }
 
-// disown closes a grant to re-entry. The mutex is held.
-func (m *Manager) disown(g *grant) {
-	if g.owned == nil {
-		return
-	}
-	if o := m.owned[*g.owned]; o != nil && o.g == g {
-		delete(m.owned, *g.owned)
-	}
-}
-
-// reenter adds a handle to a grant, or returns nil if the grant is over.
-func (m *Manager) reenter(ctx context.Context, g *grant, req *driver.Request, maxHold time.Duration) (*Lock, error) {
-	now := m.clock.now()
-	m.mu.Lock()
-	m.keeper.expire(g, now)
-	if len(g.locks) == 0 {
-		m.mu.Unlock()
-		return nil, nil
-	}
-	if err := g.admits(req); err != nil {
-		m.mu.Unlock()
-		return nil, err
-	}
-	l := g.newLock(now)
-	if req.TTL <= g.lease.TTL {
-		m.keeper.bound(g, now, maxHold)
-		m.mu.Unlock()
-		return l, nil
-	}
-	l.silent = true // until the lock lasts as long as that
-	m.mu.Unlock()
-	// An inner lock that wants to last longer prolongs the whole.
-	err := m.extend(ctx, l, req.TTL)
-	m.mu.Lock()
-	over := l.lost
-	if err == nil {
-		l.silent = false
-		m.keeper.bound(g, now, maxHold)
-	}
-	m.mu.Unlock()
-	switch {
-	case over:
-		return nil, nil
-	case err == nil:
-		return l, nil
-	}
-	return nil, errors.Join(err, m.release(context.WithoutCancel(ctx), l))
-}
-
-// admits says why an owner's grant does not serve a further request of its own,
-// or returns nil. An exclusive lock is as good as a shared one; the other way
-// round the owner would wait for itself.
-func (g *grant) admits(req *driver.Request) error {
-	switch {
-	case g.limit != req.Limit:
-		return &LimitError{Key: g.key, Want: req.Limit, Have: g.limit}
-	case g.mode == Shared && req.Mode == Exclusive:
-		return &UpgradeError{Key: g.key, Token: g.token}
-	}
-	return nil
-}
-
-// run asks the store until it has the grant, which is then to be admitted, and leaves
-// nothing behind if it fails.
+// run obtains a grant from the store, which the caller must admit. After a failure it
+// withdraws whatever the store may have.
 func (a *acquisition) run(ctx context.Context) (*grant, error) {
 	m := a.m
 	a.req.Owner = newValue(a.label)
-	// Events can arrive as soon as the store has seen the request.
+	// Notifications can arrive as soon as the store has seen the request.
 	a.waiter = m.addWaiter(&a.req)
-	g, err := a.loop(ctx)
+	g, err := a.requestUntilGranted(ctx)
 	if err != nil {
 		m.removeWaiter(a.req.Owner)
 	}
 	if a.queued {
-		m.observe(Event{Kind: EventWaitEnded, Key: a.req.Key, Mode: a.req.Mode, Duration: m.clock.now() - a.waiting})
+		m.observe(Event{Kind: EventWaitEnded, Key: a.req.Key, Mode: a.req.Mode, Duration: m.clock.now() - a.queuedAt})
 	}
-	if err != nil && a.traces {
+	if err != nil && a.needsWithdrawal {
 		if werr := m.withdraw(ctx, &a.req); werr != nil {
 			err = fmt.Errorf("%w; %w", err, werr)
 		}
@@ -253,131 +113,147 @@ func (a *acquisition) run(ctx context.Context) (*grant, error) {
 	return g, err
 }
 
-// loop asks, waits, and asks again. Repeating a request with the same owner
-// also finds out what became of one that was not answered.
-func (a *acquisition) loop(ctx context.Context) (*grant, error) {
+// requestUntilGranted repeats the request, waiting after a refusal and backing off after
+// a failure. Requests are idempotent, so a repetition also recovers a grant whose
+// response was lost.
+func (a *acquisition) requestUntilGranted(ctx context.Context) (*grant, error) {
 	m := a.m
 	for {
 		if a.req.Enqueue {
-			a.ups = m.subscriptions()
+			a.epoch = m.subscriptionEpoch()
 		}
-		start := m.clock.now()
-		var lease driver.Lease
-		err := m.callStore(ctx, "acquire", a.req.Key, func(ctx context.Context) (err error) {
-			if a.queued && m.props.LivenessWindow > 0 {
-				// A refresh that hangs must not outlast the ticket.
-				var cancel context.CancelFunc
-				ctx, cancel = context.WithTimeout(ctx, m.props.LivenessWindow/4)
-				defer cancel()
-			}
-			if a.from != 0 {
-				lease, err = m.resizer.Resize(ctx, a.req, a.from)
-			} else {
-				lease, err = m.backend.Acquire(ctx, a.req)
-			}
-			return err
-		})
-		if a.replaces(err) {
+		sent := m.clock.now()
+		granted, err := a.send(ctx)
+		if a.retryAsResize(err) {
 			continue
 		}
 		if err == nil {
-			a.traces = true
-			if deadline := validUntil(start, &lease); deadline > m.clock.now() {
-				return a.grant(&lease, deadline, start), nil
+			a.needsWithdrawal = true
+			if g := a.accept(&granted, sent); g != nil {
+				return g, nil
 			}
 			err = errLate
 		}
+		var g *grant
 		if held, ok := errors.AsType[*driver.HeldError](err); ok {
-			a.failures, a.lastErr, a.from = 0, nil, 0
-			a.conflict = conflict(a.req.Key, held)
-			if !a.req.Enqueue {
-				return nil, a.conflict
-			}
-			a.traces = true
-			a.asked, a.ticket = start, held.Ticket
-			if g, err := a.wait(ctx, held); g != nil || err != nil {
-				return g, err
-			}
-			continue
+			g, err = a.afterRefusal(ctx, held, sent)
+		} else {
+			g, err = a.afterFailure(ctx, err)
 		}
-
-		a.failures++
-		if end := ctx.Err(); a.conflict == nil || end == nil || !errors.Is(err, ErrNotApplied) || !errors.Is(err, end) {
-			a.lastErr = err
-		} // else the context of a waiter ended as it was to look again
-		if !errors.Is(err, ErrNotApplied) && !refused(err) {
-			a.traces = true
-		}
-		if g := a.granted(); g != nil {
-			return g, nil
-		}
-		if err := a.ended(ctx); err != nil {
-			return nil, err
-		}
-		// A wrong password fails a new call at once, but does not end a wait.
-		if unrecoverable(err) || permanent(err) && !a.queued || a.failures > m.cfg.MaxRetries && m.cfg.MaxRetries >= 0 {
-			return nil, err
-		}
-		sleep(ctx, m.ctx, m.cfg.backoff(a.failures))
-		if err := a.ended(ctx); err != nil {
-			return nil, err
+		if g != nil || err != nil {
+			return g, err
 		}
 	}
 }
 
-// replaces says whether to ask again, for a limit that is in force to be replaced. That
-// the store has not replaced the one that it was asked to is final.
-func (a *acquisition) replaces(err error) bool {
+// send makes one request.
+func (a *acquisition) send(ctx context.Context) (granted driver.Lease, err error) {
+	m := a.m
+	err = m.callStore(ctx, "acquire", a.req.Key, func(ctx context.Context) (err error) {
+		if a.queued && m.props.LivenessWindow > 0 {
+			// A refresh that hangs must be retried before the ticket expires.
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(ctx, m.policy.RefreshInterval())
+			defer cancel()
+		}
+		if a.oldLimit != 0 {
+			granted, err = m.resizer.Resize(ctx, a.req, a.oldLimit)
+		} else {
+			granted, err = m.backend.Acquire(ctx, a.req)
+		}
+		return err
+	})
+	return granted, err
+}
+
+// retryAsResize reports whether err names a limit that the next request should replace.
+// It does not try to replace the same limit twice.
+func (a *acquisition) retryAsResize(err error) bool {
 	limit, ok := errors.AsType[*LimitError](err)
-	if !a.resize || !ok || limit.Have <= 1 || limit.Have == a.from {
+	if !a.resize || !ok || limit.Have <= 1 || limit.Have == a.oldLimit {
 		return false
 	}
-	a.from = limit.Have
+	a.oldLimit = limit.Have
 	return true
 }
 
-// ended returns the error for a context that has ended, or for a manager that
-// was closed, or nil.
+// afterRefusal waits for a key that is held. It returns nil, nil to repeat the request.
+func (a *acquisition) afterRefusal(ctx context.Context, held *driver.HeldError, sent instant) (*grant, error) {
+	a.failures, a.lastErr, a.oldLimit = 0, nil, 0
+	a.conflict = conflict(a.req.Key, held)
+	if !a.req.Enqueue {
+		return nil, a.conflict
+	}
+	a.needsWithdrawal = true
+	a.ticket = lease.Ticket{Number: held.Ticket, Sent: sent, Position: held.Position, HolderRemaining: held.Remaining}
+	return a.wait(ctx)
+}
+
+// afterFailure backs off after a failed request. It returns nil, nil to repeat the request.
+func (a *acquisition) afterFailure(ctx context.Context, err error) (*grant, error) {
+	m := a.m
+	a.failures++
+	// A poll that was not sent because the context had ended is no failure of the store.
+	if end := ctx.Err(); a.conflict == nil || end == nil || !errors.Is(err, ErrNotApplied) || !errors.Is(err, end) {
+		a.lastErr = err
+	}
+	if mayHaveApplied(err) {
+		a.needsWithdrawal = true
+	}
+	if g := a.takeHandOver(); g != nil {
+		return g, nil
+	}
+	if err := a.ended(ctx); err != nil {
+		return nil, err
+	}
+	// A wrong password fails a new call at once, but does not end a wait.
+	if unrecoverable(err) || permanent(err) && !a.queued || m.policy.RetriesExhausted(a.failures) {
+		return nil, err
+	}
+	sleep(ctx, m.ctx, m.policy.Backoff(a.failures))
+	return nil, a.ended(ctx)
+}
+
+// ended returns an error if the manager has closed or the context has ended. The error
+// includes the last refusal and the last failure.
 func (a *acquisition) ended(ctx context.Context) error {
+	var err error
 	switch {
 	case a.m.ctx.Err() != nil:
-		return a.failed(ErrClosed)
+		err = ErrClosed
 	case ctx.Err() != nil:
-		return a.failed(ctxErr(ctx))
+		err = ctxErr(ctx)
+	default:
+		return nil
 	}
-	return nil
-}
-
-// failed puts together what ended the call and what stood in its way until
-// then.
-func (a *acquisition) failed(end error) error {
 	if a.conflict != nil {
-		end = fmt.Errorf("%w; %w", end, a.conflict)
+		err = fmt.Errorf("%w; %w", err, a.conflict)
 	}
 	if a.lastErr != nil {
-		end = fmt.Errorf("%w; last failure: %w", end, a.lastErr)
+		err = fmt.Errorf("%w; last failure: %w", err, a.lastErr)
 	}
-	return end
+	return err
 }
 
-// grant builds the grant for a lease.
-func (a *acquisition) grant(lease *driver.Lease, deadline, start instant) *grant {
-	m := a.m
-	g := &grant{
-		m: m, key: a.req.Key, value: a.req.Owner, token: lease.Token, mode: a.req.Mode, limit: a.req.Limit,
-		lease: *lease, deadline: deadline, renewed: start, maxEnd: forever, slot: -1,
+// accept returns the grant for the response to a request that was sent at sent, or nil
+// if the lease has already expired.
+func (a *acquisition) accept(granted *driver.Lease, sent instant) *grant {
+	now := a.m.clock.now()
+	state, ok := a.m.policy.Acquire(termOf(granted, sent), now)
+	if !ok {
+		return nil
 	}
-	g.lease.Age = 0 // it is in the deadline
-	g.ttlEnd = m.ttlEnd(start, lease.TTL)
-	if a.maxHold > 0 {
-		g.maxEnd = m.clock.now() + a.maxHold
-	}
-	m.planRenewal(g, start, m.clock.now())
+	return a.newGrant(granted.Token, &state, now)
+}
+
+func (a *acquisition) newGrant(token int64, state *lease.State, now instant) *grant {
+	g := &grant{m: a.m, key: a.req.Key, value: a.req.Owner, token: token, mode: a.req.Mode, limit: a.req.Limit, state: *state}
+	g.state.LimitHold(now, a.maxHold)
 	return g
 }
 
-// admit makes a grant a held lock. If the manager was closed meanwhile, it
-// gives the grant back.
+// admit registers a grant and returns its lock. If the manager has closed meanwhile, it
+// withdraws the grant instead.
 func (m *Manager) admit(g *grant) (*Lock, error) {
 	m.mu.Lock()
 	if !m.closed {
@@ -388,26 +264,24 @@ func (m *Manager) admit(g *grant) (*Lock, error) {
 	m.forgetWaiter(g.value)
 	m.mu.Unlock()
 	err := ErrClosed
-	req := driver.Request{Key: g.key, Owner: g.value, TTL: g.lease.TTL, Mode: g.mode}
+	req := driver.Request{Key: g.key, Owner: g.value, TTL: g.state.TTL(), Mode: g.mode}
 	if werr := m.withdraw(context.Background(), &req); werr != nil {
 		err = fmt.Errorf("%w; %w", err, werr)
 	}
 	return nil, err
 }
 
-// admitNow makes a grant a held lock, which is lost already if the store has said so
-// meanwhile. The mutex is held, and the manager is open.
+// admitNow is admit for a caller that holds the mutex of an open manager. The lock is
+// already lost if a notification of its loss overtook the response.
 func (m *Manager) admitNow(g *grant) *Lock {
 	l := g.newLock(m.clock.now())
 	w, behind := m.forgetWaiter(g.value)
-	g.wakeBehind(behind)
+	wakeNextPollers(g.mode, behind)
 	m.grants[g.value] = g
 	m.keeper.add(g)
-	if loss := lossOf(w.lost, &g.lease); loss != nil {
-		m.keeper.lose(g, loss.Reason, loss.Cause)
-	}
+	g.loseIfGone(w.lost)
 	if m.props.SessionLeases {
-		m.listenNow()
+		m.subscribe() // to learn when the session ends
 	}
 	return l
 }

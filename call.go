@@ -6,35 +6,35 @@ import (
 	"time"
 )
 
-// storeCalls are the contexts of the calls to the store that are under way, in the order
-// in which their time is up: all have the same, and so one timer will do. With a timer for
-// each, and a place in two other contexts, a lock in Redis took a tenth more time.
+// storeCalls lists the contexts of the store calls in flight, oldest first. All have the
+// same timeout, so one timer serves them. With context.WithTimeout for each call, a Redis
+// lock took a tenth longer.
 type storeCalls struct {
 	timeout time.Duration
 
 	mu          sync.Mutex
 	first, last *storeCall
 	timer       *time.Timer // nil before the first call
-	set         bool        // the timer runs, until the time of the first call is up or before
+	set         bool        // the timer will fire no later than the first call's deadline
 	closed      bool
 }
 
-// storeCall is the context of one call to the store. It ends with the caller's context,
-// when its time is up, or with the manager.
+// storeCall is the context of one store call. It ends with the caller's context, at its
+// deadline, or when the manager closes.
 //
-// It does not say why the caller's context was canceled. net/http, for one, answers with
-// the cause, and a cause that matches ErrInvalid, as that of a sibling in an errgroup can,
-// would say that a request had no effect which was carried out.
+// It hides the cause of the caller's cancellation. Clients such as net/http return that
+// cause as their error. A cause that matches ErrInvalid, for example from a sibling in an
+// errgroup, would then report an applied request as one without effect.
 type storeCall struct {
 	ctx        context.Context // the caller's
-	forget     func() bool     // has the caller's context forget this one; or nil
+	forget     func() bool     // unregisters from the caller's context; can be nil
 	deadline   time.Time
 	next, prev *storeCall // guarded by storeCalls.mu
 
 	mu    sync.Mutex
 	err   error
-	done  chan struct{}        // made when somebody asks for it
-	after map[*func()]struct{} // to be called at the end
+	done  chan struct{}        // created on first use
+	after map[*func()]struct{} // called when the context ends
 }
 
 // begin returns the context of a new call. finish must follow.
@@ -85,7 +85,7 @@ func (s *storeCalls) add(c *storeCall) {
 	s.set = true
 }
 
-// remove takes a call out of the list, if it is there. The mutex is held.
+// remove unlinks a call if it is in the list. The mutex is held.
 func (s *storeCalls) remove(c *storeCall) {
 	if c.prev == nil && c != s.first {
 		return
@@ -103,7 +103,7 @@ func (s *storeCalls) remove(c *storeCall) {
 	c.next, c.prev = nil, nil
 }
 
-// expire ends the calls whose time is up.
+// expire ends the calls whose deadline has passed.
 func (s *storeCalls) expire() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -177,10 +177,10 @@ func (c *storeCall) Err() error {
 	return c.err
 }
 
-// Value implements [context.Context]. It looks where a cause is not found.
+// Value implements [context.Context]. WithoutCancel hides the cause from context.Cause.
 func (c *storeCall) Value(key any) any { return context.WithoutCancel(c.ctx).Value(key) }
 
-// AfterFunc is for package context, which else has a goroutine wait for each child.
+// AfterFunc saves package context from starting a goroutine for each child context.
 func (c *storeCall) AfterFunc(f func()) (stop func() bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

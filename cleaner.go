@@ -7,34 +7,34 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/lease"
 )
 
-// withdrawPatience is how long a failed acquisition waits for its withdrawal
-// before it leaves it to the background.
-const withdrawPatience = 500 * time.Millisecond
+// withdrawTimeout is how long a failed acquisition waits for its withdrawal before it
+// leaves that to the cleaner.
+const withdrawTimeout = 500 * time.Millisecond
 
-// maxCleaners bounds the goroutines of the cleaner, so that a few calls that
-// hang do not hold up the rest.
+// maxCleaners limits the cleaner's goroutines. With several, a request that hangs does
+// not delay the rest.
 const maxCleaners = 4
 
-// cleaner frees what a call had to leave in the store: a lease whose release
-// was not answered, a ticket that could not be withdrawn. Its goroutines live
-// only while there is something to free. It gives up when the store must have
-// dropped the lease by itself.
+// cleaner retries failed releases and withdrawals in the background, until they succeed
+// or the store has dropped the lease by itself. Its goroutines run only while it has work.
 type cleaner struct {
 	mu      sync.Mutex
 	queue   []leftover
 	running int
 }
 
+// leftover is a lease or a ticket that may remain in the store.
 type leftover struct {
 	lease  driver.Lease
 	giveUp instant
-	lock   *Lock // whose Release is still to be answered, or nil
+	lock   *Lock // whose Release failed, or nil
 }
 
-// cleanLater leaves a lease to the cleaner. A lease without a token stands for
-// whatever its owner has on the key.
+// cleanLater passes a leftover to the cleaner. A lease without a token stands for any
+// grant or ticket with its value.
 func (m *Manager) cleanLater(left leftover) {
 	c := &m.cleaner
 	c.mu.Lock()
@@ -48,16 +48,16 @@ func (m *Manager) cleanLater(left leftover) {
 	}
 }
 
-// giveUp is when to give a leftover up that the store drops at this time; a
-// store whose leases last as long as a session does not.
-func (m *Manager) giveUp(gone instant) instant {
+// giveUp returns when to stop retrying the release of a lease with this expiry. A lease
+// that belongs to a session does not expire.
+func (m *Manager) giveUp(expiry instant) instant {
 	if m.props.SessionLeases {
-		return forever
+		return lease.Never
 	}
-	return gone
+	return expiry
 }
 
-// run frees leftovers until there are none, or until the manager closes.
+// run releases leftovers until there are none, or until the manager closes.
 func (c *cleaner) run(m *Manager) {
 	failures := 0
 	for {
@@ -84,27 +84,27 @@ func (c *cleaner) run(m *Manager) {
 		c.queue = append(c.queue, next)
 		c.mu.Unlock()
 		failures++
-		sleep(m.ctx, m.ctx, m.cfg.backoff(failures))
+		sleep(m.ctx, m.ctx, m.policy.Backoff(failures))
 	}
 }
 
-// clean frees one leftover.
+// clean releases one leftover.
 func (m *Manager) clean(ctx context.Context, left leftover) error {
-	err := m.freeOnce(ctx, left.lease)
+	err := m.releaseOnce(ctx, left.lease)
 	if l := left.lock; l != nil && err == nil {
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		if !l.answered {
-			l.answered, l.answer = true, nil
+		if !l.release.final {
+			l.release.finish(nil)
 		}
 	}
-	if lossOf(err, &left.lease) != nil {
+	if lossOf(err, left.lease.Key, left.lease.Token) != nil {
 		return nil
 	}
 	return err
 }
 
-// finish tries once more to free all that is left, and says what was not.
+// finish makes a last attempt at each leftover, and returns the failures.
 func (c *cleaner) finish(ctx context.Context, m *Manager) error {
 	c.mu.Lock()
 	queue := c.queue
@@ -121,22 +121,22 @@ func (c *cleaner) finish(ctx context.Context, m *Manager) error {
 	})
 }
 
-// withdraw removes whatever the owner of a failed acquisition may have left on
-// the key, though the caller's own context may have ended. If that is not
-// confirmed soon, it goes on in the background and returns the failure.
+// withdraw removes the ticket or grant of a failed acquisition, even if ctx has ended.
+// If the store does not confirm that in time, it passes the work to the cleaner and
+// returns an error.
 func (m *Manager) withdraw(ctx context.Context, req *driver.Request) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), withdrawPatience)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), withdrawTimeout)
 	defer cancel()
-	lease := driver.Lease{Key: req.Key, Owner: req.Owner, Mode: req.Mode}
-	err := m.freeOnce(ctx, lease)
+	anyToken := driver.Lease{Key: req.Key, Owner: req.Owner, Mode: req.Mode}
+	err := m.releaseOnce(ctx, anyToken)
 	if err == nil {
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		m.wakeFirst(req.Key) // it may have been a grant
+		m.wakeFirstPoller(req.Key) // it may have been a grant
 		return nil
 	}
 	m.observe(Event{Kind: EventStoreError, Op: "withdraw", Key: req.Key, Err: err})
 	giveUp := m.giveUp(m.clock.now() + max(req.TTL, 2*m.props.LivenessWindow) + m.cfg.CallTimeout)
-	m.cleanLater(leftover{lease: lease, giveUp: giveUp})
+	m.cleanLater(leftover{lease: anyToken, giveUp: giveUp})
 	return fmt.Errorf("%w: withdrawal: %w", ErrIndeterminate, err)
 }

@@ -3,27 +3,28 @@ package dlm
 import (
 	"sync/atomic"
 	"time"
+
+	"github.com/go-dlm/dlm/internal/lease"
 )
 
-// instant is a moment on a manager's own clock: the time since the manager was
-// made, on the monotonic clock, plus whatever the machine was suspended since.
-// Wall clocks play no part.
-type instant = time.Duration
+// instant is a time on a manager's clock: the monotonic time since the manager was
+// created, plus the time that the machine has been suspended since then.
+type instant = lease.Instant
 
-// clock tells the time of one manager.
+// clock is a manager's clock. It never reads the wall clock.
 type clock struct {
 	base time.Time
-	// suspended is how long the machine has been suspended since it booted,
-	// or nil where the system does not tell.
+	// suspended returns how long the machine has been suspended since it booted. It is
+	// nil on systems that do not report that.
 	suspended func() time.Duration
 	asleep    time.Duration // suspended() at base
 
-	// The last reading of suspended, which costs system calls, and when that
-	// was, by time.Since(base).
+	// Calling suspended costs system calls. These cache the last result of slept, and
+	// its time as time.Since(base).
 	lastSlept, lastRead *atomic.Int64
 }
 
-// staleness is how old a reading of suspended may be.
+// staleness is how long now uses the cached suspend time.
 const staleness = time.Millisecond
 
 func newClock() clock {
@@ -34,8 +35,8 @@ func newClock() clock {
 	return c
 }
 
-// now is the present instant. It may lag behind for a millisecond after the
-// machine was suspended.
+// now returns the current time. It can miss a suspend that ended within the last
+// millisecond.
 func (c *clock) now() instant {
 	awake := time.Since(c.base)
 	if awake-time.Duration(c.lastRead.Load()) < staleness {
@@ -44,7 +45,7 @@ func (c *clock) now() instant {
 	return c.exactly()
 }
 
-// exactly is the present instant, whatever happened just before.
+// exactly returns the current time, including any suspend.
 func (c *clock) exactly() instant {
 	awake := time.Since(c.base)
 	slept := c.slept()
@@ -53,8 +54,8 @@ func (c *clock) exactly() instant {
 	return awake + slept
 }
 
-// slept is how long the machine has been suspended since the manager was made.
-// Less than the error of the measurement counts as nothing.
+// slept returns how long the machine has been suspended since base. It ignores a
+// duration within the measurement error.
 func (c *clock) slept() time.Duration {
 	if c.suspended == nil {
 		return 0
@@ -65,8 +66,7 @@ func (c *clock) slept() time.Duration {
 	return 0
 }
 
-// time is the local time of an instant, if the machine is not suspended until
-// then.
+// time converts an instant to local time, assuming no further suspend.
 func (c *clock) time(i instant) time.Time {
 	c.exactly()
 	return c.base.Add(i - time.Duration(c.lastSlept.Load()))

@@ -11,10 +11,10 @@ const (
 	clockBoottime  = 7
 )
 
-// systemSuspended returns how long this machine has been suspended since it
-// booted: CLOCK_BOOTTIME counts that time, CLOCK_MONOTONIC, which Go's timers
-// follow, does not. The answer is never too high, as that would end locks
-// early for no reason, and too low by a millisecond at most.
+// systemSuspended returns how long this machine has been suspended since it booted.
+// CLOCK_BOOTTIME counts that time, and CLOCK_MONOTONIC, which Go's timers use, does
+// not. The result is never too high, which would end locks early, and at most a
+// millisecond too low.
 var systemSuspended = func() func() time.Duration {
 	if _, ok := readClock(clockBoottime); !ok {
 		return nil

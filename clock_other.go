@@ -4,6 +4,6 @@ package dlm
 
 import "time"
 
-// systemSuspended is not known here. On the systems where Go's monotonic clock
-// stops while the machine is suspended, a lock's deadline then comes late.
+// systemSuspended is not available. Where Go's monotonic clock stops during a suspend,
+// a lock's deadline is late by the length of the suspend.
 var systemSuspended func() time.Duration

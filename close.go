@@ -15,24 +15,25 @@ const (
 	maxReleases = 8
 )
 
-// Close releases all held locks, ends every wait, and closes the backend. The
-// locks are lost with ReasonClosed before the store is asked. A lock that could
-// not be released is named in the error and expires with its TTL, as do the
-// ticks that a [Once] holds.
+// Close releases all held locks, ends all waits, and closes the backend. The
+// locks end with [ReasonClosed] before the store is contacted. The error names
+// each lock that could not be released; it expires with its TTL. The ticks that a
+// [Once] holds also stay until their TTL ends.
 //
 // A lock is not released while it protects a running function: that of
 // [WithDistributedLock], a run of a [Once], or the callbacks of a
 // [LeaderElection]. Close cancels the function's context and waits up to 5s for
 // it to return. After that, the error names the key, and the lock and the
-// backend stay until the function returns or the TTL ends. A function that
-// calls Close with its own context is not waited for. Work under any other lock
-// must have stopped before Close is called.
+// backend stay until the function returns or the TTL ends. Close does not wait
+// for a function that calls it with its own context. Stop the work under all
+// other locks before calling Close.
 //
-// Close returns at the latest when ctx ends. If ctx has already ended, as it
-// usually has after SIGTERM, Close still tries for up to 1s. If ctx ends with
-// one of the manager's own locks, only its deadline counts, and at most 5s.
+// Close returns when ctx ends, at the latest. If ctx has already ended, as it
+// usually has after SIGTERM, Close still tries for up to 1s. If ctx derives from
+// the [Lock.Context] of one of the manager's locks, Close runs until ctx's
+// deadline, for at most 5s.
 //
-// Later calls of any method, Close included, return [ErrClosed]. An [Observer]
+// Later calls of any method, including Close, return [ErrClosed]. An [Observer]
 // must not call Close.
 func (m *Manager) Close(ctx context.Context) error {
 	return m.wrap("close", "", m.close(ctx))
@@ -52,7 +53,7 @@ func (m *Manager) close(ctx context.Context) error {
 	case ended:
 		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), closeGrace)
 	case held.endContext:
-		ctx, cancel = detach(ctx)
+		ctx, cancel = releaseContext(ctx)
 	}
 	defer cancel()
 	m.cancel(ErrClosed)
@@ -91,12 +92,12 @@ func (m *Manager) endGrants(ctx context.Context) (held heldAtClose, ok bool) {
 			own = own || l.ownContext(ctx)
 		}
 		held.endContext = held.endContext || own
-		m.keeper.lose(g, ReasonClosed, ErrClosed)
-		switch {
-		case g.sections > 0 && (!g.kept || m.props.SessionLeases):
-			g.closing = newClosingSection(g, own)
-			held.sections = append(held.sections, g.closing)
-		case !g.kept:
+		g.lose(ReasonClosed, ErrClosed)
+		switch s := &g.shutdown; {
+		case s.sections > 0 && (!s.keep || m.props.SessionLeases):
+			s.closing = newClosingSection(g, own)
+			held.sections = append(held.sections, s.closing)
+		case !s.keep:
 			held.idle = append(held.idle, g)
 		}
 	}
@@ -104,7 +105,7 @@ func (m *Manager) endGrants(ctx context.Context) (held heldAtClose, ok bool) {
 }
 
 // awaitCalls waits for the calls in flight, which withdraw their requests, and
-// then frees what they left in the store.
+// then releases what they left in the store.
 func (m *Manager) awaitCalls(ctx context.Context) error {
 	ended := make(chan struct{})
 	go func() {
@@ -159,24 +160,24 @@ func (m *Manager) closeBackend(ctx context.Context) error {
 	}
 }
 
-// releaseEnded releases a grant whose handles have ended.
+// releaseEnded releases a grant whose locks have ended.
 func (m *Manager) releaseEnded(ctx context.Context, g *grant) error {
 	m.mu.Lock()
-	err := m.keeper.join(ctx, g)
-	lease, gone := g.lease, m.giveUp(g.gone())
+	err := g.awaitIdle(ctx)
+	lease, expiry := g.storeLease(), m.giveUp(g.state.StoreExpiry())
 	m.mu.Unlock()
-	if m.clock.now() >= gone {
+	if m.clock.now() >= expiry {
 		return nil // it has expired in the store
 	}
 	if err == nil {
-		err = m.freeOnce(ctx, lease)
+		err = m.releaseOnce(ctx, lease)
 		// A pooled connection may have been closed while it was idle, and no cleaner runs
 		// after Close. A timeout is not repeated, because that would double the wait.
 		if err != nil && ctx.Err() == nil && !permanent(err) && !errors.Is(err, ErrLost) && !errors.Is(err, context.DeadlineExceeded) {
-			err = m.freeOnce(ctx, lease)
+			err = m.releaseOnce(ctx, lease)
 		}
 	}
-	if err != nil && lossOf(err, &lease) == nil {
+	if err != nil && lossOf(err, g.key, g.token) == nil {
 		return fmt.Errorf("release %q: %w", g.key, err)
 	}
 	return nil

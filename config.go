@@ -52,7 +52,6 @@ type LockConfig struct {
 
 const (
 	defaultRetryInterval = 50 * time.Millisecond
-	maxRetryInterval     = 2 * time.Second
 	defaultMaxRetries    = 10
 	defaultCallTimeout   = 5 * time.Second
 )
@@ -111,11 +110,4 @@ func defaultLabel() string {
 		return "pid:" + pid
 	}
 	return label
-}
-
-// driftMargin is how much earlier than the store a lock's deadline falls: one
-// percent for clocks that run at different rates, and a millisecond for the
-// resolution of timers, as in Redis's description of Redlock.
-func driftMargin(ttl time.Duration) time.Duration {
-	return min(ttl/100+time.Millisecond, ttl/2)
 }

@@ -56,10 +56,10 @@ func (m *Manager) checkDetach(l *Lock) (time.Duration, error) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if len(l.g.locks) > 1 || l.g.maxEnd != forever {
+	if len(l.g.locks) > 1 || l.g.state.HoldLimited() {
 		return 0, invalidf("a re-entered lock, or one with a MaxHold, cannot outlive its manager")
 	}
-	return l.g.lease.TTL, nil
+	return l.g.state.TTL(), nil
 }
 
 func (m *Manager) detachFor(ctx context.Context, l *Lock, ttl time.Duration) error {
@@ -75,15 +75,15 @@ func (m *Manager) detachFor(ctx context.Context, l *Lock, ttl time.Duration) err
 		defer m.mu.Unlock()
 		return m.wrap("release", l.Key, invalidf("the lock was re-entered while it was being detached"))
 	}
-	m.letGo(l)
-	l.answered, l.reported = true, true // a later Release does nothing
+	l.g.endLock(l)
+	l.release.finish(nil)
 	m.mu.Unlock()
-	m.observe(Event{Kind: EventReleased, Key: l.Key, Value: l.Value, Token: l.Token, Mode: l.Mode, Duration: m.clock.now() - l.since})
+	m.observe(l.event(EventReleased, m.clock.now()-l.since))
 	return nil
 }
 
 // replaceLease shortens a lock to d. Stores never shorten a lease, so it queues
-// a second request with that TTL and releases the lock to it. The handover is
+// a second request with that TTL and releases the lock to it. The hand-over is
 // atomic: the key is never free in between.
 func (m *Manager) replaceLease(ctx context.Context, l *Lock, d time.Duration) error {
 	if !m.props.FairQueue || d < m.props.MinTTL {
@@ -95,7 +95,7 @@ func (m *Manager) replaceLease(ctx context.Context, l *Lock, d time.Duration) er
 	defer m.calls.Done()
 	if l.ownContext(ctx) {
 		var cancel context.CancelFunc
-		ctx, cancel = detach(ctx)
+		ctx, cancel = releaseContext(ctx)
 		defer cancel()
 	}
 	next := driver.Request{Key: l.Key, Owner: newValue(labelOf(l.Value)), TTL: d, Mode: l.Mode, Limit: l.g.limit, Enqueue: true}
@@ -106,13 +106,13 @@ func (m *Manager) replaceLease(ctx context.Context, l *Lock, d time.Duration) er
 		return errors.Join(err, m.withdraw(ctx, &next))
 	}
 	// From here on next may hold the key, so it is never withdrawn. Repeating the
-	// request confirms the handover.
+	// request confirms the hand-over.
 	for failures := 1; ; failures++ {
 		err := m.sendAcquire(ctx, next)
 		if err == nil || permanent(err) || ctx.Err() != nil || failures > maxConfirmRetries {
 			return err
 		}
-		sleep(ctx, m.ctx, m.cfg.backoff(failures))
+		sleep(ctx, m.ctx, m.policy.Backoff(failures))
 	}
 }
 

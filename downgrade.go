@@ -8,17 +8,18 @@ import (
 )
 
 // DowngradeManager is an [OptionsManager] that can turn a write lock into a read
-// lock, which [ReadWriteLock.Downgrade] needs. [*Manager] implements it, and so does
-// a wrapper that is to carry that step.
+// lock. [ReadWriteLock.Downgrade] requires it. [*Manager] implements it, and a
+// wrapper must implement it to support downgrades.
 type DowngradeManager interface {
 	OptionsManager
-	// DowngradeLock turns an exclusive lock into a shared one, see
+	// DowngradeLock turns an exclusive lock into a shared one; see
 	// [Manager.DowngradeLock].
 	DowngradeLock(ctx context.Context, lock *Lock) (*Lock, error)
 }
 
-// DowngradeLock turns an exclusive lock of this manager into a shared one, as
-// [ReadWriteLock.Downgrade] says.
+// DowngradeLock ends an exclusive lock of this manager and returns a shared lock
+// in its place. No other writer can enter in between. See
+// [ReadWriteLock.Downgrade] for the details and errors.
 func (m *Manager) DowngradeLock(ctx context.Context, lock *Lock) (*Lock, error) {
 	if err := m.checkOwn(lock); err != nil {
 		return nil, m.wrap("downgrade", keyOf(lock), err)
@@ -28,44 +29,34 @@ func (m *Manager) DowngradeLock(ctx context.Context, lock *Lock) (*Lock, error) 
 }
 
 // downgrade implements DowngradeLock.
-func (m *Manager) downgrade(ctx context.Context, old *Lock) (*Lock, error) {
+func (m *Manager) downgrade(ctx context.Context, writer *Lock) (*Lock, error) {
 	if m.downgrader == nil {
 		return nil, unsupported("%s cannot downgrade a lock", m.props.Name)
 	}
-	if ctx != nil && ctx.Err() == nil && old.ownContext(ctx) {
+	if ctx != nil && ctx.Err() == nil && writer.ownContext(ctx) {
 		var cancel context.CancelFunc
-		ctx, cancel = detach(ctx)
+		ctx, cancel = releaseContext(ctx)
 		defer cancel()
 	}
-	if ctx != nil { // enter says that it is nil
-		if err := old.Err(); err != nil {
-			return nil, err
-		}
-	}
-	if err := m.enter(ctx); err != nil {
-		if lost := old.Err(); lost != nil { // meanwhile
-			return nil, lost
-		}
-		return nil, unlost(ctx, err)
+	if err := m.enterHeld(ctx, writer); err != nil {
+		return nil, err
 	}
 	defer m.calls.Done()
 	began := m.clock.now()
-	l, err := m.demote(ctx, old)
+	reader, err := m.replaceWriter(ctx, writer)
 	if err != nil {
 		return nil, err
 	}
-	ended := Event{
-		Kind: EventReleased, Key: old.Key, Value: old.Value, Token: old.Token, Mode: old.Mode, Duration: l.since - old.since,
-	}
-	if err = m.askDowngrade(ctx, l); err != nil {
-		loss, err := m.abandon(ctx, l, err)
+	ended := writer.event(EventReleased, reader.since-writer.since)
+	if err = m.downgradeWithRetries(ctx, reader); err != nil {
+		loss, err := m.abandonDowngrade(ctx, reader, err)
 		ended.Err = err
 		if loss != nil {
 			ended.Kind, ended.Reason, ended.Err = EventLost, loss.Reason, loss
 			if loss.Reason == ReasonGone || loss.Reason == ReasonTaken {
-				// It may have been so while the caller wrote, who is to hear of it on release.
+				// The lease may have been gone while the caller wrote, so Release reports it.
 				m.mu.Lock()
-				old.answer = loss
+				writer.release.finish(loss)
 				m.mu.Unlock()
 			}
 		}
@@ -73,44 +64,41 @@ func (m *Manager) downgrade(ctx context.Context, old *Lock) (*Lock, error) {
 		return nil, err
 	}
 	m.observe(ended)
-	m.observeAcquire(ctx, l, Event{
-		Kind: EventAcquired, Key: l.Key, Value: l.Value, Token: l.Token, Mode: l.Mode, Duration: m.clock.now() - began,
-	})
-	return l, nil
+	m.observeAcquire(ctx, reader, reader.event(EventAcquired, m.clock.now()-began))
+	return reader, nil
 }
 
-// demote ends the handle of a writer, and puts that of a reader in its place. From
-// then on nobody believes that he writes, whatever becomes of the question to the
-// store. If it fails, it has done nothing.
-func (m *Manager) demote(ctx context.Context, old *Lock) (*Lock, error) {
-	g := old.g
+// replaceWriter ends the write lock and puts a provisional read lock in its place, so
+// that write access ends before the downgrade request is sent. After an error, nothing
+// has changed.
+func (m *Manager) replaceWriter(ctx context.Context, writer *Lock) (*Lock, error) {
+	g := writer.g
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if err := m.demotable(old); err != nil {
+	if err := m.checkDowngrade(writer); err != nil {
 		return nil, err
 	}
-	if err := m.keeper.join(ctx, g); err != nil {
-		if lost := old.err; lost != nil {
-			return nil, lost
+	if err := g.awaitIdle(ctx); err != nil {
+		if writer.err != nil {
+			return nil, writer.err
 		}
 		return nil, fmt.Errorf("%w: a renewal is in progress: %w", ErrNotApplied, err)
 	}
-	if err := m.demotable(old); err != nil {
+	if err := m.checkDowngrade(writer); err != nil { // awaitIdle released the mutex
 		return nil, err
 	}
-	old.end(ErrReleased, false)
-	old.answered, old.reported = true, true // a Release has nothing to do
-	g.locks = nil
-	g.mode, g.lease.Mode = Shared, Shared
-	l := g.newLock(m.clock.now())
-	l.silent = true // until the store has answered
-	return l, nil
+	writer.end(ErrReleased, false)
+	writer.release.finish(nil)
+	g.locks, g.mode = nil, Shared
+	reader := g.newLock(m.clock.now())
+	reader.provisional = true
+	return reader, nil
 }
 
-// demotable says why a lock cannot be downgraded, or returns nil. The mutex is held.
-func (m *Manager) demotable(l *Lock) error {
+// checkDowngrade returns an error if the lock cannot be downgraded. The mutex is held.
+func (m *Manager) checkDowngrade(l *Lock) error {
 	g := l.g
-	m.keeper.expire(g, m.clock.now())
+	g.expire(m.clock.now())
 	switch n := len(g.locks); {
 	case l.err != nil:
 		return l.err
@@ -119,28 +107,27 @@ func (m *Manager) demotable(l *Lock) error {
 	case g.limit != 1:
 		return invalidf("the lock on %q is one of %d permits, must be a write lock", g.key, g.limit)
 	case n > 1:
-		return invalidf("the owner holds %q %d times, must have released all handles but one", g.key, n)
+		return invalidf("the owner holds %q %d times, must have released all nested locks but one", g.key, n)
 	}
 	return nil
 }
 
-// askDowngrade asks the store until it answers, or until the lock is lost. Between
-// two questions the keeper may renew the lock.
-func (m *Manager) askDowngrade(ctx context.Context, l *Lock) error {
+// downgradeWithRetries sends the downgrade until the store responds, the retries are
+// used up or the lock is lost. The keeper can renew the lock between two requests.
+func (m *Manager) downgradeWithRetries(ctx context.Context, l *Lock) error {
 	g := l.g
 	for failures := 1; ; failures++ {
 		m.mu.Lock()
-		err := m.keeper.join(ctx, g)
-		m.keeper.expire(g, m.clock.now())
+		err := g.awaitIdle(ctx)
+		now := m.clock.now()
+		g.expire(now)
 		if l.err != nil || err != nil {
 			defer m.mu.Unlock()
 			return cmp.Or(l.err, err)
 		}
-		// Leave time to renew and to ask again before the deadline.
-		callCtx, cancel := context.WithTimeout(ctx, max((g.deadline-m.clock.now())/4, minRetry))
-		g.busy, g.cancel = true, cancel
-		m.keeper.schedule(g)
-		lease := g.lease
+		callCtx, cancel := context.WithTimeout(ctx, g.state.DowngradeTimeout(now))
+		g.beginRequest(cancel)
+		lease := g.storeLease()
 		m.mu.Unlock()
 
 		err = m.callStore(callCtx, "downgrade", l.Key, func(ctx context.Context) error {
@@ -149,56 +136,52 @@ func (m *Manager) askDowngrade(ctx context.Context, l *Lock) error {
 		cancel()
 
 		m.mu.Lock()
-		m.keeper.rest(g)
-		m.keeper.expire(g, m.clock.now())
-		if loss := lossOf(err, &lease); loss != nil {
-			m.keeper.lose(g, loss.Reason, loss.Cause)
-		}
+		g.endRequest()
+		now = m.clock.now()
+		g.expire(now)
+		g.loseIfGone(err)
 		if l.err != nil {
 			defer m.mu.Unlock()
 			return l.err
 		}
-		l.silent = err != nil
-		left := g.deadline - m.clock.now()
+		l.provisional = err != nil
+		left := g.state.ValidUntil() - now
 		m.keeper.schedule(g)
-		m.keeper.nudge()
+		m.keeper.wake()
 		m.mu.Unlock()
-		switch {
-		case err == nil || permanent(err):
-			return err
-		case failures > m.cfg.MaxRetries && m.cfg.MaxRetries >= 0:
+		if err == nil || permanent(err) || m.policy.RetriesExhausted(failures) {
 			return err
 		}
-		sleep(ctx, m.ctx, min(m.cfg.backoff(failures), left))
+		sleep(ctx, m.ctx, min(m.policy.Backoff(failures), left))
 		if ctx.Err() != nil {
-			return fmt.Errorf("%w; last failure: %w", unlost(ctx, ctxErr(ctx)), err)
+			return fmt.Errorf("%w; last failure: %w", withoutLockCause(ctx, ctxErr(ctx)), err)
 		}
 	}
 }
 
-// abandon gives up the lock of a downgrade that failed, which the store may have in
-// either mode, and returns the error for the caller, and the loss, if it is one.
-func (m *Manager) abandon(ctx context.Context, l *Lock, err error) (*LostError, error) {
+// abandonDowngrade releases the lock after a failed downgrade, because the store may
+// have it in either mode. It returns the loss, if there was one, and the caller's error.
+func (m *Manager) abandonDowngrade(ctx context.Context, l *Lock, err error) (*LostError, error) {
 	m.mu.Lock()
 	if l.err != nil {
 		defer m.mu.Unlock()
 		loss, _ := errors.AsType[*LostError](l.err)
 		return loss, l.err
 	}
-	last := m.letGo(l)
+	last := l.g.endLock(l)
 	m.mu.Unlock()
 	err = fmt.Errorf("%w: %w", ErrReleased, err)
 	if !last {
-		return nil, err // its owner has entered it again meanwhile
+		return nil, err // its owner has re-entered it meanwhile
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), withdrawPatience)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), withdrawTimeout)
 	defer cancel()
-	loss, left := m.free(ctx, l)
+	loss, releaseErr := m.releaseGrant(ctx, l)
 	switch {
 	case loss != nil:
 		return loss, loss
-	case left != nil:
-		err = fmt.Errorf("%w; %w: giving back: %w", err, ErrIndeterminate, left)
+	case releaseErr != nil:
+		err = fmt.Errorf("%w; %w: release: %w", err, ErrIndeterminate, releaseErr)
 	}
 	return nil, err
 }

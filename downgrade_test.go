@@ -231,7 +231,7 @@ func TestDowngradeOfAnOwner(t *testing.T) {
 		const ttl = time.Minute
 		outer, inner := c.write(t, owner, ttl), c.write(t, owner, ttl)
 		_, err := rw.Downgrade(t.Context(), inner)
-		wantInvalid(t, err, "2 times", "all handles but one")
+		wantInvalid(t, err, "2 times", "all nested locks but one")
 		if outer.Err() != nil || inner.Err() != nil {
 			t.Errorf("after the refusal: %v, %v", outer.Err(), inner.Err())
 		}

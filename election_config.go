@@ -1,6 +1,10 @@
 package dlm
 
-import "time"
+import (
+	"time"
+
+	"github.com/go-dlm/dlm/internal/lease"
+)
 
 // ElectionConfig configures a [LeaderElection]. A nil *ElectionConfig means the
 // defaults, and so does the zero value of each field. It is copied.
@@ -64,12 +68,12 @@ func (c *ElectionConfig) withDefaults(m OptionsManager) (cfg ElectionConfig, lat
 	ttl := max(cfg.TTL, m.Properties().MinTTL)
 	interval := ttl / 3
 	if mgr, ok := m.(*Manager); ok {
-		interval = mgr.interval(ttl)
+		interval = mgr.policy.Interval(ttl)
 	}
-	lasts := ttl - driftMargin(ttl)
+	lasts := ttl - lease.DriftMargin(ttl)
 	if interval >= lasts {
 		return cfg, 0, invalidf("ElectionConfig.TTL is %v, which must exceed LockConfig.RenewInterval, %v, and the drift margin, %v",
-			ttl, interval, driftMargin(ttl))
+			ttl, interval, lease.DriftMargin(ttl))
 	}
 	late = interval / 2
 	limit := lasts - interval - late
@@ -106,9 +110,5 @@ func (c *ElectionConfig) withDefaults(m OptionsManager) (cfg ElectionConfig, lat
 
 // backoff is the pause after a number of failed campaigns in a row.
 func (c *ElectionConfig) backoff(failures int) time.Duration {
-	pause := c.RetryInterval
-	for ; failures > 1 && pause < c.MaxRetryInterval; failures-- {
-		pause = min(2*pause, c.MaxRetryInterval)
-	}
-	return jitter(pause)
+	return jitter(lease.Exponential(c.RetryInterval, c.MaxRetryInterval, failures))
 }

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"time"
 	"unsafe"
+
+	"github.com/go-dlm/dlm/internal/lease"
 )
 
 // SetSuspended replaces the source of the time that the machine was suspended.
@@ -29,8 +31,16 @@ func SetWallClock(m *Manager, d time.Duration) {
 	}
 }
 
+// NoJitter removes the random part from a manager's renewal, retry and poll delays, which
+// makes each as long as it can be. Call it before the manager is used.
+func NoJitter(m *Manager) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.policy.Rand = func(time.Duration) time.Duration { return 0 }
+}
+
 // DriftMargin is the margin of a TTL's deadline.
-var DriftMargin = driftMargin
+var DriftMargin = lease.DriftMargin
 
 // Idle says whether a manager keeps nothing: no lock, no waiter, no re-entry,
 // nothing to clean.
@@ -39,11 +49,9 @@ func Idle(m *Manager) bool {
 	defer m.mu.Unlock()
 	m.cleaner.mu.Lock()
 	defer m.cleaner.mu.Unlock()
-	for i := range m.keeper.lanes {
-		if m.keeper.lanes[i].calls != 0 {
-			return false
-		}
+	if r := &m.renewer; r.healthy.inFlight+r.retrying.inFlight+r.isolated.inFlight != 0 {
+		return false
 	}
-	return len(m.grants) == 0 && len(m.waiters) == 0 && len(m.lines) == 0 && len(m.owned) == 0 && len(m.keeper.heap) == 0 &&
+	return len(m.grants) == 0 && len(m.waiters) == 0 && len(m.pollers) == 0 && len(m.owned) == 0 && len(m.keeper.timers) == 0 &&
 		len(m.cleaner.queue) == 0
 }

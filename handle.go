@@ -70,7 +70,7 @@ func (m *Manager) ExtendHandle(ctx context.Context, h Handle, ttl time.Duration)
 	}
 	h.TTL = max(ttl, m.props.MinTTL)
 	return m.wrap("extend", h.Key, m.callWithHandle(ctx, "extend", h, func(ctx context.Context) error {
-		batch := []driver.Renewal{{Lease: h.lease(), Err: errNoAnswer}}
+		batch := []driver.Renewal{{Lease: h.lease(), Err: errNoResult}}
 		m.backend.Extend(ctx, batch)
 		return batch[0].Err
 	}))

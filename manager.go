@@ -4,97 +4,92 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"sync"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/lease"
 )
 
-// LockManager is what patterns and wrappers build on. [*Manager] implements
-// it, and so does every wrapper of one. Its locks are those of a [Manager].
+// LockManager is the interface for code that takes plain locks. [*Manager] and its
+// wrappers implement it. The locks that it returns must come from a [Manager].
 type LockManager interface {
-	// AcquireLock takes the key, waiting in its queue until the context ends.
+	// AcquireLock acquires the key, waiting in its queue until ctx ends.
 	AcquireLock(ctx context.Context, key string, ttl time.Duration) (*Lock, error)
-	// TryLock takes the key if that is possible now; otherwise the error
+	// TryLock acquires the key without waiting. If the key is not free, the error
 	// matches [ErrHeld].
 	TryLock(ctx context.Context, key string, ttl time.Duration) (*Lock, error)
-	// ReleaseLock gives a lock up, see [Lock.Release].
+	// ReleaseLock releases a lock; see [Lock.Release].
 	ReleaseLock(ctx context.Context, lock *Lock) error
-	// ExtendLock renews a lock, see [Lock.Extend].
+	// ExtendLock renews a lock; see [Lock.Extend].
 	ExtendLock(ctx context.Context, lock *Lock, ttl time.Duration) error
 }
 
-// OptionsManager is a [LockManager] whose locks can be taken with options, which
-// semaphores and read-write locks need. [*Manager] implements it, and so does a
-// wrapper that is to carry these patterns.
+// OptionsManager is a [LockManager] that accepts [AcquireOptions]. Semaphores and
+// read-write locks require it. [*Manager] implements it, and a wrapper must
+// implement it to support those patterns.
 type OptionsManager interface {
 	LockManager
-	// Acquire takes the key as the options say, see [Manager.Acquire].
+	// Acquire acquires the key with options; see [Manager.Acquire].
 	Acquire(ctx context.Context, key string, ttl time.Duration, opts *AcquireOptions) (*Lock, error)
-	// GetLock tells who holds the key and who waits, see [Manager.GetLock].
+	// GetLock returns the key's holders and waiters; see [Manager.GetLock].
 	GetLock(ctx context.Context, key string) (*LockInfo, error)
-	// Properties describes the store.
+	// Properties describes the backend.
 	Properties() driver.Properties
 }
 
-// Manager takes, renews and releases locks on one store. It is safe for
-// concurrent use, and meant to be shared: one keeper goroutine renews all its
-// locks, and one subscription wakes all its waiters. Close it when done.
+// Manager acquires, renews and releases locks on one store. It is safe for
+// concurrent use. Share one Manager within a program: it renews all its locks in
+// batches, and one subscription serves all its waiters. Close it when done.
 //
-// What a manager cannot promise: a process that is stopped for longer than a
-// lock's TTL may wake up and act before it learns that the lock is gone. Let
-// the protected resource check [Lock.Token].
+// A process that is paused for longer than a lock's TTL can resume and act before
+// it learns of the loss. To prevent that, have the protected resource check
+// [Lock.Token].
 type Manager struct {
-	backend   driver.Backend
-	notifier  driver.Notifier  // or nil
-	inspector driver.Inspector // or nil
-	forcer    driver.Forcer    // or nil
-	checker   driver.Checker   // or nil
-	// For what is one step on some stores, or nil.
+	backend driver.Backend
+	// The backend's optional interfaces. Each can be nil.
+	notifier   driver.Notifier
+	inspector  driver.Inspector
+	forcer     driver.Forcer
+	checker    driver.Checker
 	downgrader driver.Downgrader
 	multi      driver.MultiAcquirer
 	resizer    driver.Resizer
-	props      driver.Properties
-	cfg        LockConfig
-	id         string // names the subscription
-	clock      clock
+
+	props  driver.Properties
+	cfg    LockConfig
+	policy lease.Policy
+	id     string // names the subscription
+	clock  clock
 
 	ctx    context.Context // ends when the manager closes
 	cancel context.CancelCauseFunc
 
+	// These synchronize themselves.
+	calls      sync.WaitGroup // running methods and background goroutines
 	storeCalls storeCalls
+	cleaner    cleaner
+	events     eventQueue
 
-	mu      sync.Mutex
-	closed  bool
-	calls   sync.WaitGroup // calls and background goroutines
-	keeper  keeper
-	grants  map[string]*grant  // held ones by value
-	waiters map[string]*waiter // by value
-	// lines are the waiters that no subscription wakes, by key and in the order of
-	// their tickets.
-	lines   map[string][]*waiter
-	owned   map[ownedKey]*owned // for re-entry
-	cleaner cleaner
-	listen  listener
-	events  eventQueue
+	mu           sync.Mutex // guards the rest, and all grants and locks
+	closed       bool
+	keeper       keeper
+	renewer      renewer
+	subscription subscription
+	grants       map[string]*grant    // held grants, by value
+	waiters      map[string]*waiter   // by value
+	pollers      map[string][]*waiter // waiters without a subscription, by key, in ticket order
+	owned        map[ownedKey]*owned  // for re-entry
 }
 
 var _ DowngradeManager = (*Manager)(nil)
 
-// ownedKey finds a lock for re-entry.
-type ownedKey struct{ key, owner string }
-
-// owned is a lock that its owner may enter again.
-type owned struct {
-	ready chan struct{} // closed when g is settled
-	g     *grant        // nil if the acquisition failed
-}
-
-// NewManager returns a manager over a backend, which it owns from then on:
-// Close closes it. A nil cfg means the defaults. If NewManager fails, it has
-// closed the backend.
+// NewManager returns a manager that uses backend. A nil cfg selects the defaults.
+// The backend is closed when the manager is closed, or at once if NewManager fails.
 //
-// Users call NewLockManager of a backend's package instead.
+// NewManager is for authors of backends. Applications call NewLockManager in a
+// backend's package.
 func NewManager(backend driver.Backend, cfg *LockConfig) (*Manager, error) {
 	if backend == nil {
 		return nil, invalidf("backend is nil")
@@ -110,7 +105,7 @@ func NewManager(backend driver.Backend, cfg *LockConfig) (*Manager, error) {
 		clock:   newClock(),
 		grants:  make(map[string]*grant),
 		waiters: make(map[string]*waiter),
-		lines:   make(map[string][]*waiter),
+		pollers: make(map[string][]*waiter),
 		owned:   make(map[ownedKey]*owned),
 	}
 	m.notifier, _ = driver.As[driver.Notifier](backend)
@@ -129,32 +124,50 @@ func NewManager(backend driver.Backend, cfg *LockConfig) (*Manager, error) {
 	m.id = newValue(conf.Label)
 	m.ctx, m.cancel = context.WithCancelCause(context.Background())
 	m.storeCalls.timeout = m.cfg.CallTimeout
-	m.keeper = newKeeper(m)
+	m.policy = newPolicy(&m.cfg, &m.props)
+	m.keeper = keeper{m: m, wakeup: make(chan struct{}, 1)}
+	m.renewer = newRenewer(m)
 	m.calls.Go(func() {
 		m.keeper.run(m.ctx)
 	})
 	return m, nil
 }
 
-// Properties describes the store.
+func newPolicy(cfg *LockConfig, props *driver.Properties) lease.Policy {
+	return lease.Policy{
+		AutoRenew:      cfg.AutoRenew != Off,
+		RenewInterval:  cfg.RenewInterval,
+		RetryInterval:  cfg.RetryInterval,
+		MaxRetries:     cfg.MaxRetries,
+		CallTimeout:    cfg.CallTimeout,
+		Sessions:       props.SessionLeases,
+		LivenessWindow: props.LivenessWindow,
+		PollInterval:   props.PollInterval,
+		Rand:           rand.N[time.Duration],
+	}
+}
+
+// Properties describes the backend: its name, its limits and the features that it
+// supports.
 func (m *Manager) Properties() driver.Properties { return m.props }
 
-// AcquireLock takes the key for at least ttl, waiting in the key's queue if it
-// is held. The context bounds the wait only: the lock outlives it. Unless
-// LockConfig.AutoRenew is Off, the lock is renewed until it is released.
+// AcquireLock acquires the key for at least ttl. If the key is held, it waits in
+// the key's queue. The context limits only this call, not the life of the lock.
+// Unless LockConfig.AutoRenew is Off, the lock is renewed until it is released.
 //
-// If the context ends first, the error matches its error, and [ErrHeld] if the
-// key was held. If the store could not be reached, the error is the store's.
-// If its owner would wait for itself over others, it can match [ErrDeadlock], see
-// [WithOwner]. In any case nothing is left in the store; where that could not be
-// confirmed, the error also matches [ErrIndeterminate], the manager goes on
-// cleaning up in the background, and what is left ends with its TTL.
+// If ctx ends first, the error matches the context's error, and also [ErrHeld] if
+// the key was held. If the store cannot be reached, the error wraps the store's.
+// If waiting would cause a deadlock, it can match [ErrDeadlock]; see [WithOwner].
+//
+// A failed call leaves nothing in the store. If the store did not confirm that,
+// the error also matches [ErrIndeterminate]. The manager then cleans up in the
+// background, and anything that remains expires with its TTL.
 func (m *Manager) AcquireLock(ctx context.Context, key string, ttl time.Duration) (*Lock, error) {
 	return m.Acquire(ctx, key, ttl, nil)
 }
 
-// TryLock is AcquireLock without the wait: if the key is held, or if others
-// wait for it, the error matches [ErrHeld] and wraps a [*LockConflictError]:
+// TryLock is like [Manager.AcquireLock], but does not wait. If the key is held or
+// has waiters, the error matches [ErrHeld] and wraps a [*LockConflictError]:
 //
 //	var conflict *dlm.LockConflictError
 //	if errors.As(err, &conflict) {
@@ -164,8 +177,8 @@ func (m *Manager) TryLock(ctx context.Context, key string, ttl time.Duration) (*
 	return m.Acquire(ctx, key, ttl, &AcquireOptions{NoWait: true})
 }
 
-// Acquire is AcquireLock with options: shared locks, locks with several
-// holders, no waiting.
+// Acquire is like [Manager.AcquireLock], with options such as a shared mode or a
+// limit of several holders. A nil opts selects the defaults.
 func (m *Manager) Acquire(ctx context.Context, key string, ttl time.Duration, opts *AcquireOptions) (*Lock, error) {
 	op := "acquire"
 	if opts != nil && opts.NoWait {
@@ -175,7 +188,8 @@ func (m *Manager) Acquire(ctx context.Context, key string, ttl time.Duration, op
 	return l, m.wrap(op, key, err)
 }
 
-// ReleaseLock gives a lock of this manager up, see [Lock.Release].
+// ReleaseLock calls [Lock.Release]. If the lock belongs to another manager, the
+// error matches [ErrInvalid].
 func (m *Manager) ReleaseLock(ctx context.Context, lock *Lock) error {
 	if err := m.checkOwn(lock); err != nil {
 		return m.wrap("release", keyOf(lock), err)
@@ -183,7 +197,8 @@ func (m *Manager) ReleaseLock(ctx context.Context, lock *Lock) error {
 	return lock.Release(ctx)
 }
 
-// ExtendLock renews a lock of this manager, see [Lock.Extend].
+// ExtendLock calls [Lock.Extend]. If the lock belongs to another manager, the
+// error matches [ErrInvalid].
 func (m *Manager) ExtendLock(ctx context.Context, lock *Lock, ttl time.Duration) error {
 	if err := m.checkOwn(lock); err != nil {
 		return m.wrap("extend", keyOf(lock), err)
@@ -212,17 +227,17 @@ func keyOf(l *Lock) string {
 
 // Snapshots of the store's records.
 type (
-	// LockInfo is a snapshot of one key: who holds it and who waits.
+	// LockInfo is a snapshot of one key's holders and waiters.
 	LockInfo = driver.KeyInfo
-	// HolderInfo describes a lock; its Owner is the [Lock.Value].
+	// HolderInfo describes a holder. Its Owner field is the holder's [Lock.Value].
 	HolderInfo = driver.HolderInfo
 	// WaiterInfo describes a waiter.
 	WaiterInfo = driver.WaiterInfo
 )
 
-// GetLock tells who holds the key and who waits for it. A free key is no
-// error: its LockInfo has no Holders. The answer may be old by the time it
-// arrives; do not decide by it whether to act.
+// GetLock returns the key's holders and waiters. For a free key, it returns a
+// LockInfo without Holders. The result can be stale when it arrives, so do not
+// use it in place of a lock.
 func (m *Manager) GetLock(ctx context.Context, key string) (*LockInfo, error) {
 	if err := checkKey(key); err != nil {
 		return nil, m.wrap("get", key, err)
@@ -238,9 +253,9 @@ func (m *Manager) GetLock(ctx context.Context, key string) (*LockInfo, error) {
 	return &info, nil
 }
 
-// ListLocks describes up to limit keys that begin with prefix and sort after
-// the key given by after, in byte order, leaving out keys that nobody holds or
-// waits for. A limit of zero or less means 1,000.
+// ListLocks returns the keys that start with prefix and have a holder or a waiter,
+// in byte order. It returns at most limit keys, or 1,000 if limit is not positive.
+// To get the next page, pass the last key of a page as after.
 func (m *Manager) ListLocks(ctx context.Context, prefix, after string, limit int) ([]LockInfo, error) {
 	var list []LockInfo
 	err := m.read(ctx, "list", prefix, func(ctx context.Context) (err error) {
@@ -250,7 +265,7 @@ func (m *Manager) ListLocks(ctx context.Context, prefix, after string, limit int
 	return list, err
 }
 
-// read makes a call that changes nothing.
+// read makes a call to the inspector.
 func (m *Manager) read(ctx context.Context, op, key string, call func(context.Context) error) error {
 	err := m.enter(ctx)
 	if err == nil {
@@ -264,11 +279,11 @@ func (m *Manager) read(ctx context.Context, op, key string, call func(context.Co
 	return m.wrap(op, key, err)
 }
 
-// What a check of the store finds, see [Manager.Check].
+// The results of [Manager.Check].
 type (
-	// Finding is what was found out about one thing.
+	// Finding is the result of one check.
 	Finding = driver.Finding
-	// Severity says how much a Finding matters.
+	// Severity says how serious a Finding is.
 	Severity = driver.Severity
 )
 
@@ -280,10 +295,9 @@ const (
 	SeverityCritical = driver.SeverityCritical
 )
 
-// Check looks at how the store is set up and says what is good or bad for
-// locks. It changes nothing that lasts. A store that cannot be reached is a
-// finding, not an error. Backends that have nothing to check return an error
-// that matches [errors.ErrUnsupported].
+// Check reports whether the store's configuration is safe for locks. It makes no
+// lasting change. An unreachable store is a finding, not an error. If the backend
+// has no checks, the error matches [errors.ErrUnsupported].
 func (m *Manager) Check(ctx context.Context) ([]Finding, error) {
 	var findings []Finding
 	err := m.enter(ctx)
@@ -301,12 +315,12 @@ func (m *Manager) Check(ctx context.Context) ([]Finding, error) {
 	return findings, m.wrap("check", "", err)
 }
 
-// ForceRelease removes somebody's lock: the one with this token, or all locks
-// of the key if the token is 0. It returns what it removed, which may be
-// nothing; with an error, some may have been removed and others not. The holder
-// learns of it at its next renewal at the latest, and works on until then, so
-// this breaks the promise that nobody else holds the key.
-// Use it when the holder is known to be gone. It is reported to the observer.
+// ForceRelease removes the key's lock with this token, whoever holds it. A token
+// of 0 removes all the key's locks. It returns the holders that it removed, even
+// with an error, and reports each to the observer. Removing none is not an error.
+//
+// ForceRelease breaks mutual exclusion: a live holder can keep working until its
+// next renewal. Use it only when the holder is known to be gone.
 func (m *Manager) ForceRelease(ctx context.Context, key string, token int64) ([]HolderInfo, error) {
 	removed, err := m.forceRelease(ctx, key, token)
 	return removed, m.wrap("force", key, err)
@@ -337,12 +351,13 @@ func (m *Manager) forceRelease(ctx context.Context, key string, token int64) ([]
 	return removed, err
 }
 
-// enter begins a call. Unless it fails, calls.Done must follow.
+// enter registers a running method, so that Close waits for it. Unless it fails,
+// calls.Done must follow.
 func (m *Manager) enter(ctx context.Context) error {
 	if ctx == nil {
 		return invalidf("context is nil")
 	}
-	// The context may be a lock's own, which takes the mutex.
+	// Before locking, because Err of a lock's context takes the mutex.
 	ended := ctxErr(ctx)
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -356,8 +371,8 @@ func (m *Manager) enter(ctx context.Context) error {
 	return nil
 }
 
-// callStore makes one call to the store, bounded by CallTimeout and by the
-// life of the manager, and reports its failure to the observer.
+// callStore makes one call to the store and reports a failure to the observer. The
+// call is canceled after CallTimeout, or when the manager closes.
 func (m *Manager) callStore(ctx context.Context, op, key string, call func(context.Context) error) error {
 	callCtx := m.storeCalls.begin(ctx)
 	defer m.storeCalls.finish(callCtx)
@@ -384,7 +399,7 @@ func guard(ctx context.Context, backend string, call func(context.Context) error
 	return call(ctx)
 }
 
-// wrap puts the operation around an error. Only exported methods call it.
+// wrap adds the operation, key and backend to an error. Only exported methods call it.
 func (m *Manager) wrap(op, key string, err error) error {
 	if err == nil {
 		return nil
@@ -392,9 +407,8 @@ func (m *Manager) wrap(op, key string, err error) error {
 	return &Error{Op: op, Key: key, Backend: m.props.Name, Err: err}
 }
 
-// freeOnce asks the store once to release a lease, whatever the state of the
-// manager.
-func (m *Manager) freeOnce(ctx context.Context, lease driver.Lease) error {
+// releaseOnce sends one release request, even if the manager is closed.
+func (m *Manager) releaseOnce(ctx context.Context, lease driver.Lease) error {
 	ctx, cancel := context.WithTimeout(ctx, m.cfg.CallTimeout)
 	defer cancel()
 	return guard(ctx, m.props.Name, func(ctx context.Context) error { return m.backend.Release(ctx, lease) })

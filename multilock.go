@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/go-dlm/dlm/internal/lease"
 )
 
 // MaxMultiKeys is how many different keys a [MultiLock] may have.
@@ -180,7 +182,7 @@ func (l *MultiLock) prolong(ctx context.Context, lock *Lock, ttl time.Duration) 
 // before them if nobody renews them from here on.
 func (l *MultiLock) freshen(ctx context.Context, ttl time.Duration) error {
 	old := func(lock *Lock) bool {
-		return !lock.renews() && time.Until(lock.Deadline()) < lock.TTL-driftMargin(lock.TTL)-lock.TTL/10
+		return !lock.renews() && time.Until(lock.Deadline()) < lock.TTL-lease.DriftMargin(lock.TTL)-lock.TTL/10
 	}
 	if len(l.locks) == 1 || !slices.ContainsFunc(l.locks, old) {
 		return l.lost()
@@ -214,7 +216,7 @@ func (l *MultiLock) lost() error {
 
 // giveBack releases what was taken before err.
 func (l *MultiLock) giveBack(ctx context.Context, err error) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), withdrawPatience)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), withdrawTimeout)
 	defer cancel()
 	left := l.each(func(lock *Lock) error {
 		if err := l.m.ReleaseLock(ctx, lock); !errors.Is(err, ErrLost) {
@@ -390,7 +392,7 @@ func (l *MultiLock) Release(ctx context.Context) error {
 	}
 	if l.endsContext(ctx) {
 		var cancel context.CancelFunc
-		ctx, cancel = detach(ctx)
+		ctx, cancel = releaseContext(ctx)
 		defer cancel()
 	}
 	_ = l.over(ErrReleased)

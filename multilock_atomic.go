@@ -163,10 +163,10 @@ func (a *atomicAcquisition) requestWithRetries(ctx context.Context) ([]*grant, e
 		if end := part.ended(ctx); end != nil {
 			return nil, end
 		}
-		if permanent(err) || failures > m.cfg.MaxRetries && m.cfg.MaxRetries >= 0 {
+		if permanent(err) || m.policy.RetriesExhausted(failures) {
 			return nil, err
 		}
-		sleep(ctx, m.ctx, m.cfg.backoff(failures))
+		sleep(ctx, m.ctx, m.policy.Backoff(failures))
 		if end := part.ended(ctx); end != nil {
 			return nil, end
 		}
@@ -180,11 +180,9 @@ func (a *atomicAcquisition) grants(leases []driver.Lease, start instant) ([]*gra
 	}
 	grants := make([]*grant, len(leases))
 	for i, part := range a.parts {
-		deadline := validUntil(start, &leases[i])
-		if deadline <= a.m.clock.now() {
+		if grants[i] = part.accept(&leases[i], start); grants[i] == nil {
 			return nil, errLate
 		}
-		grants[i] = part.grant(&leases[i], deadline, start)
 	}
 	return grants, nil
 }

@@ -6,6 +6,13 @@ import (
 	"time"
 )
 
+// shutdownState is what Manager.Close needs to know about a grant. Manager.mu guards it.
+type shutdownState struct {
+	sections int             // running critical sections
+	keep     bool            // Close leaves the lease in the store; see Lock.keep
+	closing  *closingSection // set if the manager closed during a section
+}
+
 // enterSection records that a critical section starts under the lock, so that
 // Manager.Close does not release it. If the lock has already ended, it returns
 // the reason; otherwise exitSection must follow.
@@ -16,7 +23,7 @@ func (l *Lock) enterSection() error {
 	l.g.m.mu.Lock()
 	defer l.g.m.mu.Unlock()
 	if l.err == nil {
-		l.g.sections++
+		l.g.shutdown.sections++
 	}
 	return l.err
 }
@@ -30,8 +37,8 @@ func (l *Lock) exitSection() {
 		return
 	}
 	g.m.mu.Lock()
-	g.sections--
-	last, closing := g.sections == 0, g.closing
+	g.shutdown.sections--
+	last, closing := g.shutdown.sections == 0, g.shutdown.closing
 	g.m.mu.Unlock()
 	if last && closing != nil {
 		close(closing.exited)
@@ -54,22 +61,9 @@ type closingSection struct {
 // newClosingSection is called with the manager's mutex held.
 func newClosingSection(g *grant, callsClose bool) *closingSection {
 	return &closingSection{
-		g: g, expires: g.protectedUntil(), kept: g.kept, callsClose: callsClose,
+		g: g, expires: g.state.ProtectedUntil(), kept: g.shutdown.keep, callsClose: callsClose,
 		exited: make(chan struct{}), released: make(chan struct{}),
 	}
-}
-
-// protectedUntil returns how long a closed manager keeps the grant for a running
-// function: until its TTL ends. A session can be shorter than the TTL, but the
-// backend keeps it alive while it is open. The manager's mutex is held.
-func (g *grant) protectedUntil() instant {
-	if !g.m.props.SessionLeases {
-		return g.gone()
-	}
-	if g.ttlEnd != forever {
-		return max(g.gone(), g.ttlEnd+driftMargin(g.lease.TTL))
-	}
-	return max(g.gone(), g.renewed+g.lease.TTL)
 }
 
 // releaseAfterExit releases the grant when the section ends or the lease expires.
@@ -90,7 +84,7 @@ func (s *closingSection) releaseAfterExit() {
 	s.err = m.releaseEnded(ctx, s.g)
 }
 
-// await waits for the release and reports whether it is over.
+// await waits for the release and reports whether it has finished.
 func (s *closingSection) await(ctx context.Context) (done bool, err error) {
 	if s.callsClose {
 		return false, nil

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"time"
 	"unicode/utf8"
+
+	"github.com/go-dlm/dlm/internal/lease"
 )
 
 // Bounds on arguments.
@@ -59,7 +61,7 @@ func (c *LockConfig) checkRenewInterval(ttl time.Duration) error {
 	if c.AutoRenew == Off || c.RenewInterval == 0 {
 		return nil
 	}
-	if limit := ttl - driftMargin(ttl); c.RenewInterval >= limit {
+	if limit := ttl - lease.DriftMargin(ttl); c.RenewInterval >= limit {
 		return invalidf("LockConfig.RenewInterval is %v, must be below %v for a ttl of %v", c.RenewInterval, limit, ttl)
 	}
 	return nil

@@ -1,0 +1,93 @@
+package lease
+
+import "time"
+
+// minRetry is the shortest delay before a renewal is retried, and the shortest timeout
+// of a request for a held lease.
+const minRetry = 5 * time.Millisecond
+
+// schedule is the plan for a lease's next renewal.
+type schedule struct {
+	at       Instant       // or Never
+	slack    time.Duration // from the first attempt to the deadline
+	failures int           // consecutive
+	stopped  bool
+}
+
+// scheduleRenewal plans the renewal that follows a successful request.
+func (s *State) scheduleRenewal(now Instant) {
+	p := s.policy
+	// A session can be shorter than the TTL. Even without AutoRenew, its lease is
+	// renewed until the deadline covers the whole TTL.
+	partial := p.Sessions && s.validUntil < s.ttlEnd
+	if s.renewal.stopped || !p.AutoRenew && !partial {
+		s.renewal.at = Never
+		return
+	}
+	// The jitter spreads the renewals of managers that started together.
+	interval := p.Interval(s.ttl)
+	at := s.lastSent + interval - p.Rand(interval/10+1)
+	// After a hand-over, or on an older session, less than the TTL remains. Keep half
+	// of that for retries, unless the user chose an interval that still fits.
+	left := s.validUntil - now
+	latest := now + left/2
+	if p.RenewInterval != 0 {
+		latest = now + left/10*9
+	}
+	if at > latest {
+		at = now + left/2
+	}
+	s.renewal.at, s.renewal.slack = at, s.validUntil-at
+}
+
+// RenewalFailed records a renewal that failed at now, and schedules the retry. Retries
+// back off, but become more frequent as the deadline approaches.
+func (s *State) RenewalFailed(now Instant) {
+	s.renewal.failures++
+	if s.renewal.at == Never {
+		return
+	}
+	delay := min(s.policy.Backoff(s.renewal.failures), Jitter((s.validUntil-now)/8, s.policy.Rand))
+	s.renewal.at = now + max(delay, minRetry)
+}
+
+// StopRenewal cancels all further automatic renewals.
+func (s *State) StopRenewal() {
+	s.renewal.stopped, s.renewal.at = true, Never
+}
+
+// RenewAt returns when the next automatic renewal is due, or Never.
+func (s *State) RenewAt() Instant { return s.renewal.at }
+
+// JoinsBatch reports whether the renewal is due so soon after now that it should be
+// sent with a batch that leaves anyway.
+func (s *State) JoinsBatch(now Instant) bool {
+	return s.renewal.at <= now+s.policy.Interval(s.ttl)/4
+}
+
+// Failures returns the number of failed renewals since the last successful one.
+func (s *State) Failures() int { return s.renewal.failures }
+
+// Slack returns the time from the first attempt of the next renewal to ValidUntil.
+func (s *State) Slack() time.Duration { return s.renewal.slack }
+
+// RenewalTimeout returns the timeout of an automatic renewal that is sent at now. It
+// leaves time for a retry before the deadline.
+func (s *State) RenewalTimeout(now Instant) time.Duration {
+	return min(s.policy.CallTimeout, max((s.validUntil-now)/2, minRetry))
+}
+
+// ExtendTimeout returns the timeout of an extension that the user requests at now.
+// The request blocks automatic renewals, so it leaves time for one before the deadline.
+func (s *State) ExtendTimeout(now Instant) time.Duration {
+	if !s.policy.AutoRenew || s.renewal.at == Never {
+		return s.policy.CallTimeout
+	}
+	return min(s.policy.CallTimeout, max((s.validUntil-now)/4*3, minRetry))
+}
+
+// DowngradeTimeout returns the timeout of a downgrade request that is sent at now. It
+// leaves time for a renewal and a retry. The caller applies CallTimeout as well.
+func (s *State) DowngradeTimeout(now Instant) time.Duration {
+	return max((s.validUntil-now)/4, minRetry)
+}
