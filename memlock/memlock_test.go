@@ -29,15 +29,11 @@ func harness(testing.TB) *drivertest.Harness {
 }
 
 func TestConformance(t *testing.T) {
-	drivertest.Run(t, func(t *testing.T) *drivertest.Harness {
-		h := harness(t)
-		h.Unit = 400 * time.Millisecond
-		return h
-	})
+	drivertest.RunSynctest(t, func(t *testing.T) *drivertest.Harness { return harness(t) })
 }
 
-func TestConformanceInFakeTime(t *testing.T) {
-	drivertest.RunSynctest(t, func(t *testing.T) *drivertest.Harness { return harness(t) })
+func TestManager(t *testing.T) {
+	drivertest.RunManager(t, func(t *testing.T) *drivertest.Harness { return harness(t) })
 }
 
 func BenchmarkBackend(b *testing.B) {

@@ -132,18 +132,6 @@ func (n *node) lose(term int64) {
 	n.lost <- term
 }
 
-// next returns what comes through a channel.
-func next[T any](s *stage, what string, from <-chan T) T {
-	s.Helper()
-	select {
-	case v := <-from:
-		return v
-	case <-s.ctx.Done():
-		s.Fatalf("%s: still waiting", what)
-		panic("unreachable")
-	}
-}
-
 // leadInTurn checks that one of many nodes leads, that observers see which, and
 // that those who step down are followed at once by the next in the queue and
 // queue up behind the others.
@@ -179,7 +167,6 @@ func leadInTurn(s *stage) {
 			s.Errorf("node %d leads, want node %d", leader.node.index, i%n)
 		}
 		before := leader.node
-		began := time.Now()
 		if err := before.StepDown(s.ctx); err != nil {
 			s.Fatal(err)
 		}
@@ -187,8 +174,11 @@ func leadInTurn(s *stage) {
 			s.Error("stepped down, but its context goes on")
 		}
 		was := leader.term
-		leader = next(s, "the next leader", elected)
-		s.Logf("handed over in %v", time.Since(began))
+		if fair {
+			leader = next(s, "the next leader", elected)
+		} else { // without a fair queue, former leaders pause before they campaign again
+			leader = nextWithin(s, time.Second, "the next leader", elected)
+		}
 		if term := next(s, "OnLost", before.lost); term != was {
 			s.Errorf("OnLost for term %d, want %d", term, was)
 		}
@@ -259,7 +249,7 @@ func leadAfterLoss(s *stage) {
 	} else if err != nil {
 		s.Fatal(err)
 	}
-	s.over("the end of the context", leader.ctx.Done())
+	nextWithin(s, ttl/3, "the end of the context", leader.ctx.Done())
 	if cause := context.Cause(leader.ctx); !errors.Is(cause, dlm.ErrLost) {
 		s.Errorf("the cause is %v, want a loss", cause)
 	}
@@ -293,7 +283,8 @@ func leadAfterDeath(s *stage) {
 	}
 	elected := make(chan won, 100)
 	(&poll{s: s}).node(0, ttl, elected, nil)
-	if leader := next(s, "the next leader", elected); leader.term <= l.Token || l.Err() == nil {
+	if leader := nextWithin(s, lapse+pollJitter, "the next leader", elected); leader.term <= l.Token || l.Err() == nil {
 		s.Errorf("term %d after %d, whose holder thinks: %v", leader.term, l.Token, l.Err())
 	}
+	s.wantTakeover(l)
 }

@@ -10,10 +10,10 @@ import (
 	"github.com/go-dlm/dlm/memlock"
 )
 
-// Over is the configuration for a store that has a harness for the conformance
-// suite of backends.
+// Over returns the Config for testing a backend with its [drivertest.Harness]. It
+// leaves out the cases that test only package dlm, unless the build tag "long" is set.
 func Over(harness func(tb testing.TB) *drivertest.Harness) *Config {
-	return &Config{Open: func(tb testing.TB) func(*dlm.LockConfig) dlm.OptionsManager {
+	return &Config{overBackend: true, Open: func(tb testing.TB) func(*dlm.LockConfig) dlm.OptionsManager {
 		h := harness(tb)
 		return func(cfg *dlm.LockConfig) dlm.OptionsManager {
 			m, err := dlm.NewManager(h.Open(tb), cfg)
@@ -33,7 +33,7 @@ func Over(harness func(tb testing.TB) *drivertest.Harness) *Config {
 // Memory is the configuration for stores in memory, each backend seen through a
 // wrapper if there is one.
 func Memory(opts *memlock.Options, wrap func(driver.Backend) driver.Backend) *Config {
-	return Over(func(testing.TB) *drivertest.Harness {
+	cfg := Over(func(testing.TB) *drivertest.Harness {
 		store := memlock.NewStore()
 		return &drivertest.Harness{Open: func(tb testing.TB) driver.Backend {
 			b, err := memlock.New(store, opts)
@@ -46,6 +46,8 @@ func Memory(opts *memlock.Options, wrap func(driver.Backend) driver.Backend) *Co
 			return wrap(b)
 		}}
 	})
+	cfg.overBackend = false
+	return cfg
 }
 
 // Through is a configuration in which each manager is seen through a wrapper.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 var multiLockCases = []testCase{
@@ -67,7 +68,7 @@ func multiHeldAsOne(s *stage) {
 		s.Error("a key that it has not has a token")
 	}
 	deadline := l.Deadline() // on some stores it is that of a session
-	if d := time.Until(deadline); d <= 0 || d > ttl {
+	if d := time.Until(deadline); d <= 0 || d > ttl-ttl/100-time.Millisecond {
 		s.Errorf("the deadline is in %v", d)
 	}
 	if err := l.Extend(s.ctx, 2*ttl); err != nil {
@@ -190,7 +191,8 @@ func multiAnyOrder(s *stage) {
 }
 
 func multiLossOfOne(s *stage) {
-	a, b := s.open(&dlm.LockConfig{RenewInterval: 100 * time.Millisecond}), s.open(nil)
+	const renewInterval = 100 * time.Millisecond
+	a, b := s.open(&dlm.LockConfig{RenewInterval: renewInterval}), s.open(nil)
 	l := s.takeAll(s.ctx, a, "a", "b", "c")
 	ctx := l.Context(s.ctx)
 	err := b.force(s.ctx, "b", l.Token("b"))
@@ -202,7 +204,7 @@ func multiLossOfOne(s *stage) {
 	if err != nil {
 		s.Fatal(err)
 	}
-	s.over("Done after a loss", l.Done())
+	nextWithin(s, renewInterval, "Done after a loss", l.Done())
 	for _, err := range []error{l.Err(), context.Cause(ctx), l.Extend(s.ctx, ttl)} {
 		if lost, ok := errors.AsType[*dlm.LostError](err); !ok || lost.Key != "b" || lost.Token != l.Token("b") {
 			s.Errorf("after the loss of %q: %v", "b", err)
@@ -335,7 +337,7 @@ func multiNothingIsSeen(s *stage) {
 			}
 		})
 	}
-	for range 50 {
+	for range longtest.Pick(15, 50) {
 		l, err := a.TryLock(s.ctx, "a", ttl)
 		if err != nil {
 			s.Errorf("the key that is free, beside refused attempts: %v", err)

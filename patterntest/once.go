@@ -5,6 +5,7 @@ import (
 	"errors"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/go-dlm/dlm"
@@ -68,19 +69,28 @@ func holdTick(s *stage) {
 	const minHold = 2 * time.Second
 	a, b := s.once(minHold), s.once(minHold)
 	first := s.runTick(a)
+	if s.virtual {
+		time.Sleep(minHold - time.Nanosecond)
+		if _, err := b.Claim(s.ctx, ""); !errors.Is(err, dlm.ErrHeld) {
+			s.Fatalf("Claim just before the end of the minimum hold: %v, want ErrHeld", err)
+		}
+		time.Sleep(time.Nanosecond)
+		synctest.Wait()
+	}
 	second := s.runTick(b)
 	held := second.Lock().AcquiredAt.Sub(first.Lock().AcquiredAt)
 	if held < minHold && !errors.Is(first.Lock().Err(), dlm.ErrLost) {
 		s.Errorf("held for %v, want at least %v", held, minHold)
 	}
-	s.Logf("held for %v", held)
+	if s.virtual && held != minHold {
+		s.Errorf("the tick was held for %v, want exactly %v", held, minHold)
+	}
 	if err := a.Wait(s.ctx); err != nil {
 		s.Error(err)
 	}
 }
 
-// runTick claims the tick and ends its run. It tries again while the tick is held,
-// and if a stall made the claim too late or outlasted its lease.
+// runTick polls until it has claimed the tick, and then ends its run.
 func (s *stage) runTick(o *dlm.Once) *dlm.Claim {
 	s.Helper()
 	for {
@@ -91,9 +101,7 @@ func (s *stage) runTick(o *dlm.Once) *dlm.Claim {
 		if err == nil {
 			return claim
 		}
-		lost, isLost := errors.AsType[*dlm.LostError](err)
-		late := errors.Is(err, context.DeadlineExceeded) || isLost && lost.Reason == dlm.ReasonExpired
-		if !errors.Is(err, dlm.ErrHeld) && !late || s.ctx.Err() != nil {
+		if !errors.Is(err, dlm.ErrHeld) || s.ctx.Err() != nil {
 			s.Fatal(err)
 		}
 		time.Sleep(10 * time.Millisecond)

@@ -4,9 +4,11 @@
 package patterntest
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 // Config says what the suite runs on.
@@ -15,6 +17,25 @@ type Config struct {
 	// manager over it with a client of its own, as another process would be. A nil
 	// configuration means the defaults. Managers are closed when the test ends.
 	Open func(tb testing.TB) (newManager func(cfg *dlm.LockConfig) dlm.OptionsManager)
+
+	overBackend bool // the subject is a backend, not the patterns or a wrapper
+	virtual     bool // each case runs in a synctest bubble
+}
+
+// backendCases are the cases that a backend runs. The others test only code in
+// package dlm, or backend behavior that package drivertest covers.
+var backendCases = []string{
+	"TriedOnce",
+	"NoMoreThanItsCapacity", "InOrderOfArrival", "ResizeInUse", "Usage",
+	"Exclusion", "WaitingWriterIsNotPassed", "Downgrade",
+	"HeldAsOne", "AllOrNothing", "AnyOrder", "MultiLock/NothingIsSeenOfARefusal",
+	"OneLeaderAfterAnother",
+	"OneRunPerTick",
+}
+
+// includes reports whether the case with this name runs.
+func (c *Config) includes(name string) bool {
+	return !c.overBackend || longtest.Enabled || slices.Contains(backendCases, name)
 }
 
 // pattern is the cases of one pattern.
@@ -33,12 +54,30 @@ var patterns = []pattern{
 	{"Once", onces},
 }
 
-// Run runs the suite, each case as a subtest of t. Most run in parallel.
+// RunSynctest is like [Run], but runs each case in a [testing/synctest] bubble and also
+// checks timing. The managers must not use the network or files, and their calls to
+// the store must take no virtual time. A waiter must get a released lock at once,
+// unless the backend sets a PollInterval.
+func RunSynctest(t *testing.T, cfg *Config) {
+	t.Helper()
+	virtual := *cfg
+	virtual.virtual = true
+	Run(t, &virtual)
+}
+
+// Run runs the suite in real time. Each case is a subtest of t, and most run in
+// parallel. The cases check order and state, not speed.
 func Run(t *testing.T, cfg *Config) {
 	t.Helper()
 	// These saturate the store, so they run alone.
-	t.Run("Semaphore/CapacityChangesUnderLoad", func(t *testing.T) { capacityChangesUnderLoad(newStage(t, cfg)) })
-	t.Run("MultiLock/NothingIsSeenOfARefusal", func(t *testing.T) { multiNothingIsSeen(newStage(t, cfg)) })
+	for _, c := range []testCase{
+		{"Semaphore/CapacityChangesUnderLoad", capacityChangesUnderLoad},
+		{"MultiLock/NothingIsSeenOfARefusal", multiNothingIsSeen},
+	} {
+		if cfg.includes(c.name) {
+			t.Run(c.name, func(t *testing.T) { onStage(t, cfg, c.run) })
+		}
+	}
 	// This one takes longest, so it starts before the groups.
 	runCases(t, cfg, []testCase{{"MultiLock/KeptAliveWhileWaiting", multiKeptAlive}})
 	for _, p := range patterns {

@@ -15,7 +15,7 @@ func TestMain(m *testing.M) { drivertest.Main(m) }
 // over runs the suite on memory, seen through a wrapper.
 func over(t *testing.T, wrap func(driver.Backend) driver.Backend) {
 	t.Parallel()
-	patterntest.Run(t, patterntest.Memory(&memlock.Options{LivenessWindow: 10 * time.Second}, wrap))
+	patterntest.RunSynctest(t, patterntest.Memory(&memlock.Options{LivenessWindow: 10 * time.Second}, wrap))
 }
 
 func TestMemory(t *testing.T) {

@@ -198,6 +198,8 @@ func deadReader(s *stage) {
 	}
 	writer := s.wait(c, s.readWrite(c).AcquireWrite)
 	s.release(live)
+	nextWithin(s, lapse+pollJitter, "the writer behind a dead reader", writer.done)
+	s.wantTakeover(abandoned)
 	w := await(s, "the writer behind a dead reader", writer)
 	if err := abandoned.Err(); !errors.Is(err, dlm.ErrLost) {
 		s.Errorf("a writer entered while a reader was told: %v", err)

@@ -129,6 +129,7 @@ func permitOfTheDead(s *stage) {
 	if err != nil {
 		s.Fatalf("the permit did not come back: %v", err)
 	}
+	s.wantTakeover(abandoned)
 	if err := abandoned.Err(); !errors.Is(err, dlm.ErrLost) {
 		s.Errorf("the permit was granted again while its holder was told: %v", err)
 	}
@@ -189,6 +190,7 @@ func resize(s *stage) {
 	}
 	p := try()
 	s.release(held)
+	nextWithin(s, time.Second, "the next attempt of Resize", p.done)
 	first := await(s, "the first permit of the new capacity", p)
 	s.disagrees(old, 2, former.Acquire)
 	second := s.take(two.TryAcquire)

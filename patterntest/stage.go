@@ -1,11 +1,13 @@
 package patterntest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/go-dlm/dlm"
@@ -20,6 +22,8 @@ const (
 	// ones of some stores: package drivertest, which can kill a client, checks that
 	// the dead lose what they hold there.
 	lapse = 2 * time.Second
+	// pollJitter is the most that a waiter adds to a pause before it polls.
+	pollJitter = 5 * time.Millisecond
 )
 
 // testCase is one property of a pattern.
@@ -32,10 +36,23 @@ type testCase struct {
 func runCases(t *testing.T, cfg *Config, cases []testCase) {
 	t.Helper()
 	for _, c := range cases {
+		if !cfg.includes(c.name) {
+			continue
+		}
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			c.run(newStage(t, cfg))
+			onStage(t, cfg, c.run)
 		})
+	}
+}
+
+// onStage runs a case on a new store, in virtual time if cfg says so.
+func onStage(t *testing.T, cfg *Config, run func(*stage)) {
+	t.Helper()
+	if cfg.virtual {
+		synctest.Test(t, func(t *testing.T) { run(newStage(t, cfg)) })
+	} else {
+		run(newStage(t, cfg))
 	}
 }
 
@@ -45,8 +62,7 @@ func runIfSupported(t *testing.T, cfg *Config, cases []testCase, probe func(*sta
 	t.Helper()
 	supported := true // -run may leave the probe out
 	t.Run("Support", func(t *testing.T) {
-		s := newStage(t, cfg)
-		supported = probe(s, s.open(nil))
+		onStage(t, cfg, func(s *stage) { supported = probe(s, s.open(nil)) })
 	})
 	if supported {
 		runCases(t, cfg, cases)
@@ -59,6 +75,9 @@ type stage struct {
 	ctx        context.Context // ends with the case, or when patience does
 	newManager func(cfg *dlm.LockConfig) dlm.OptionsManager
 	workers    sync.WaitGroup
+	virtual    bool
+	// poll is the longest pause between a waiter's requests, or 0 if waiters are notified.
+	poll time.Duration
 	// unsure says that a machine too busy to withdraw something in time has left
 	// that to the background.
 	unsure bool
@@ -66,7 +85,7 @@ type stage struct {
 
 func newStage(t *testing.T, cfg *Config) *stage {
 	t.Helper()
-	s := &stage{T: t}
+	s := &stage{T: t, virtual: cfg.virtual}
 	s.newManager = cfg.Open(t) // may wait for other cases, so the timeout starts after it
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	s.ctx = ctx
@@ -112,6 +131,9 @@ func (s *stage) open(cfg *dlm.LockConfig) *client {
 	}
 	conf.Observer = c
 	c.OptionsManager = s.newManager(&conf)
+	if props := c.Properties(); props.PollInterval != 0 {
+		s.poll = cmp.Or(props.LivenessWindow/4, 5*time.Second) + pollJitter
+	}
 	return c
 }
 
@@ -225,21 +247,53 @@ func giveUp[T any](s *stage, p *pending[T]) error {
 }
 
 // note takes note of the error of an acquisition that must leave nothing behind.
-func (s *stage) note(err error) { s.unsure = s.unsure || errors.Is(err, dlm.ErrIndeterminate) }
+func (s *stage) note(err error) {
+	s.unsure = s.unsure || !s.virtual && errors.Is(err, dlm.ErrIndeterminate)
+}
 
-// over waits for a channel to be closed.
+// over checks that a channel is closed without delay.
 func (s *stage) over(what string, done <-chan struct{}) {
 	s.Helper()
+	next(s, what, done)
+}
+
+// next receives from a channel that must become ready without delay.
+func next[T any](s *stage, what string, from <-chan T) T {
+	s.Helper()
+	return nextWithin(s, 0, what, from)
+}
+
+// nextWithin receives from a channel that must become ready within d, plus one poll
+// if waiters poll. In real time, only the timeout of the whole case applies.
+func nextWithin[T any](s *stage, d time.Duration, what string, from <-chan T) (v T) {
+	s.Helper()
+	start := time.Now()
 	select {
-	case <-done:
+	case v = <-from:
 	case <-s.ctx.Done():
-		s.Fatalf("%s: still waiting", what)
+		s.Fatalf("timed out waiting for %s", what)
+	}
+	if took := time.Since(start); s.virtual && took > d+s.poll {
+		s.Errorf("waited %v for %s, want at most %v", took, what, d+s.poll)
+	}
+	return v
+}
+
+// wantTakeover checks, in virtual time, that a waiter got the lock of a dead holder
+// as soon as its lease expired.
+func (s *stage) wantTakeover(abandoned *dlm.Lock) {
+	s.Helper()
+	if held := time.Since(abandoned.AcquiredAt); s.virtual && (held < abandoned.TTL || held > abandoned.TTL+pollJitter) {
+		s.Errorf("a dead holder's lock with a TTL of %v was taken over after %v", abandoned.TTL, held)
 	}
 }
 
 // still checks that an acquisition is waiting.
 func still[T any](s *stage, what string, p *pending[T]) {
 	s.Helper()
+	if s.virtual {
+		synctest.Wait()
+	}
 	select {
 	case <-p.done:
 		s.Fatalf("%s: over already, with %v, %v", what, p.lock, p.err)

@@ -24,6 +24,8 @@ type breakage struct {
 	core func(driver.Backend, *dlm.LockConfig) (manager, error)
 	// fails lists cases, which may be those of other breakages too.
 	fails []string
+	// virtualOnly marks a timing error that is too small to detect in real time.
+	virtualOnly bool
 }
 
 var breakages = []breakage{
@@ -74,12 +76,27 @@ var breakages = []breakage{
 	{name: "grants expire early", wrap: expiresEarly, fails: []string{
 		"Backend/ExpiredGrantIsTaken", "Backend/FullTTLFromTheGrant", "Manager/FullTTLFromTheGrant", "Manager/LossComesAtTheDeadline",
 	}},
+	{name: "grants expire a microsecond early", virtualOnly: true, wrap: func() wrapper {
+		return retime(func(d time.Duration) time.Duration { return d - time.Microsecond })
+	}, fails: []string{"Backend/ExpiredGrantIsTaken", "Backend/DowngradeIsOneGrant", "Backend/TTLIsKept"}},
+	{name: "grants expire a microsecond late", virtualOnly: true, wrap: func() wrapper {
+		return retime(func(d time.Duration) time.Duration { return d + time.Microsecond })
+	}, fails: []string{"Backend/ExpiredGrantIsTaken", "Backend/PermitsOfTheDeadComeBack", "Backend/TTLIsKept"}},
+	{name: "tickets lapse a few microseconds early", virtualOnly: true, wrap: func() wrapper {
+		return changedProperties(func(p *driver.Properties) { p.LivenessWindow += 4 * time.Microsecond })
+	}, fails: []string{"Backend/GrantOfADeadWaiterLapses"}},
+	{name: "tickets lapse a few microseconds late", virtualOnly: true, wrap: func() wrapper {
+		return changedProperties(func(p *driver.Properties) { p.LivenessWindow -= 4 * time.Microsecond })
+	}, fails: []string{"Backend/GrantOfADeadWaiterLapses", "Backend/DeadWaitersCostOneWindow"}},
+	{name: "events are a microsecond late", virtualOnly: true, wrap: func() wrapper { return delayEvents }, fails: []string{
+		"Backend/ReleaseWakesTheHead", "Manager/HandOverIsPrompt",
+	}},
 	{name: "a TTL has at most a minute", wrap: ttlCapped, fails: []string{"Backend/TTLIsKept"}},
 	{name: "a TTL is too long", wrap: ttlTooLong, fails: []string{"Backend/TTLIsKept"}},
 	{name: "a TTL is told too long", wrap: ttlToldTooLong, fails: []string{
 		"Manager/LossComesAtTheDeadline", "Manager/FullTTLFromTheGrant", "Backend/ExpiredGrantIsTaken",
 	}},
-	{name: "the age of a lease is reversed", wrap: ageReversed, fails: []string{"Manager/DeadlineCountsFromTheRequest"}},
+	{name: "the age of a lease is reversed", wrap: ageReversed, fails: []string{"Backend/TokensRise", "Manager/DeadlineCountsFromTheRequest"}},
 	{name: "a renewal revives", wrap: renewalRevives, fails: []string{"Backend/ExpiredGrantIsNotRevived"}},
 	{name: "renewal goes by the name of the key", wrap: renewalByName, fails: []string{
 		"Backend/ExpiredGrantIsNotRevived", "Backend/StrangersCannotTouchAGrant", "Backend/ExtendAnswersEach",
@@ -296,6 +313,8 @@ var breakages = []breakage{
 	{name: "core never renews", core: coreWith(func(cfg *dlm.LockConfig) { cfg.AutoRenew = dlm.Off }), fails: []string{
 		"Manager/RenewalKeepsTheLock", "Manager/FailedRenewalIsNoLoss",
 	}},
+	{name: "core counts a renewal's deadline from the response", core: coreCountsFromResponse, fails: []string{"Manager/DeadlineCountsFromTheRequest"}},
+	{name: "core's deadlines are a nanosecond late", core: coreDeadlineIsLate, fails: []string{"Manager/LossComesAtTheDeadline"}},
 	{name: "core retries without end", core: coreWith(func(cfg *dlm.LockConfig) { cfg.MaxRetries = -1 }), fails: []string{"Manager/RefusingStoreIsNotHammered"}},
 	{name: "core gives up at once", core: coreGivesUp, fails: []string{"Manager/FailedRenewalIsNoLoss"}},
 	{name: "core hardly retries", core: coreWith(func(cfg *dlm.LockConfig) { cfg.MaxRetries = 1 }), fails: []string{
@@ -516,12 +535,35 @@ func coreWorksOn(b driver.Backend, cfg *dlm.LockConfig) (manager, error) {
 	return c, err
 }
 
-// corePauses waits for a moment before it does what an event says.
+// corePauses acts on events with a delay.
 func corePauses(b driver.Backend, cfg *dlm.LockConfig) (manager, error) {
-	return newChanged(heard(b, func(e driver.Event) []driver.Event {
-		time.Sleep(300 * time.Millisecond)
+	return newChanged(delayEvents(b), cfg)
+}
+
+func delayEvents(b driver.Backend) driver.Backend {
+	return heard(b, func(e driver.Event) []driver.Event {
+		time.Sleep(time.Microsecond)
 		return []driver.Event{e}
-	}), cfg)
+	})
+}
+
+// coreCountsFromResponse adds the duration of a renewal to the lease.
+func coreCountsFromResponse(b driver.Backend, cfg *dlm.LockConfig) (manager, error) {
+	return newChanged(Intercept(b, Hooks{Extend: func(ctx context.Context, batch []driver.Renewal) {
+		start := time.Now()
+		b.Extend(ctx, batch)
+		for i := range batch {
+			batch[i].Lease.Age -= time.Since(start)
+		}
+	}}), cfg)
+}
+
+func coreDeadlineIsLate(b driver.Backend, cfg *dlm.LockConfig) (manager, error) {
+	return newChanged(Intercept(b, Hooks{Acquire: func(ctx context.Context, req driver.Request) (driver.Lease, error) {
+		lease, err := b.Acquire(ctx, req)
+		lease.Age--
+		return lease, err
+	}}), cfg)
 }
 
 // coreForgetsParts withdraws from the first of several keys only.
@@ -560,7 +602,7 @@ func (b *breakage) harness(t testing.TB) *Harness {
 		wrap, freeze = b.freezes()
 	}
 	h := overMemory(t, wrap)
-	h.exact, h.Freeze = true, freeze
+	h.Freeze = freeze
 	h.newManager = b.core
 	return h
 }
@@ -608,16 +650,33 @@ func TestBrokenBackends(t *testing.T) {
 			t.Parallel()
 			for _, name := range b.fails {
 				t.Run(name, func(t *testing.T) {
-					synctest.Test(t, func(t *testing.T) {
-						err := cases[name].check(t, b.harness(t))
-						time.Sleep(time.Hour) // calls that were left behind come to an end
-						if err == nil {
-							t.Errorf("the case passes although %s", b.name)
-						}
-						t.Log(err)
-					})
+					if !b.isCaught(t, cases[name], true) {
+						t.Errorf("the case passes although %s", b.name)
+					}
 				})
+			}
+			if b.core != nil || b.virtualOnly {
+				return
+			}
+			// Real stores get fewer cases, and no exact timing checks.
+			if !slices.ContainsFunc(b.fails, func(name string) bool {
+				return !cases[name].managerOnly() && b.isCaught(t, cases[name], false)
+			}) {
+				t.Errorf("on a real store, Run passes although %s", b.name)
 			}
 		})
 	}
+}
+
+// isCaught reports whether the case fails, under the rules for virtual or for real time.
+func (b *breakage) isCaught(t *testing.T, c Case, virtual bool) (caught bool) {
+	synctest.Test(t, func(t *testing.T) {
+		h := b.harness(t)
+		h.virtual = virtual
+		err := c.check(t, h)
+		time.Sleep(time.Hour) // lets abandoned calls end
+		t.Log(err)
+		caught = err != nil
+	})
+	return caught
 }

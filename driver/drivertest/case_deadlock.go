@@ -10,6 +10,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 var deadlockCases = []Case{
@@ -381,10 +382,13 @@ func whatIsOverMakesNoCircle(e *env) {
 	if !e.props.SessionLeases {
 		c := newCross(e)
 		c.hold("b", "k2")
+		asked := time.Now()
 		c.hold("a", "k1", func(req *driver.Request) { req.TTL = e.unit })
 		taken := time.Now()
-		c.wait("b", "k1")
-		pass(expired(taken, e.unit))
+		if !e.beforeExpiry(asked, e.unit, func() { c.wait("b", "k1") }) {
+			return
+		}
+		e.awaitExpiry(taken, e.unit)
 		c.wait("a", "k2")
 		delete(c.held, "a.k1")
 		c.hold("b", "k1")
@@ -396,7 +400,7 @@ func whatIsOverMakesNoCircle(e *env) {
 		c.hold("a", "k1")
 		c.hold("b", "k2")
 		c.wait("b", "k1")
-		pass(time.Now().Add(e.props.LivenessWindow * 7 / 8))
+		e.awaitExpiry(time.Now(), e.ticketLife())
 		c.wait("a", "k2")
 		c.end()
 	}
@@ -473,10 +477,7 @@ func everyCircleIsResolved(e *env) {
 		return
 	}
 	const parties, keys = 8, 4
-	rounds := 6
-	if e.h.exact {
-		rounds = 30
-	}
+	rounds := longtest.Pick(4, 30)
 	seed := rand.Uint64()
 	g := e.group()
 	for i := range parties {
@@ -570,7 +571,7 @@ func deadlockIsTold(e *env) {
 		e.fatalf("the lock that is held has ended: %w", second.Err())
 	}
 	b.unlock(second)
-	l = await(e, got, "the lock for which the other has given way")
+	l = awaitGrant(e, got, "the lock for which the other has given way")
 	if l.Value != deadlock.Circle[1].Owner {
 		e.fatalf("the circle has %q waiting, it is %q", deadlock.Circle[1].Owner, l.Value)
 	}

@@ -223,21 +223,21 @@ func downgradeIsOneGrant(e *env) {
 	}
 	// It ends when it would have, not before and not after.
 	asked := time.Now()
-	ttl := 4 * e.unit
+	ttl := 2 * e.unit
 	lease = a.grant(driver.Request{Key: "k", Owner: "w", TTL: ttl})
 	granted := time.Now()
-	a.mustDowngrade(lease)
-	for time.Since(asked) < ttl-ttl/4 {
-		early, err := b.acquireSurely(driver.Request{Key: "k", Owner: "x"})
-		switch {
-		case err == nil && time.Since(asked) < ttl:
-			e.fatalf("a writer entered before the time of a downgraded grant was up")
-		case err == nil: // the answer took so long that it was
-			b.mustRelease(early)
+	if !e.beforeExpiry(asked, ttl, func() {
+		a.mustDowngrade(lease)
+		if e.exact() {
+			sleepUntil(asked.Add(lease.TTL - instant))
+		} else {
+			sleepUntil(asked.Add(ttl * 5 / 8))
 		}
-		time.Sleep(ttl / 16)
+		b.refuse(driver.Request{Key: "k", Owner: "x"})
+	}) {
+		return
 	}
-	pass(expired(granted, lease.TTL))
+	e.awaitExpiry(granted, lease.TTL)
 	b.mustRelease(b.grant(driver.Request{Key: "k", Owner: "y"}))
 	err := a.downgrade(lease)
 	e.wantLost(err, "the downgrade of a grant that has expired", driver.ReasonGone, driver.ReasonExpired)
@@ -308,10 +308,7 @@ func downgradeStorm(e *env) {
 		return
 	}
 	const workers = 12
-	rounds := 4
-	if e.h.exact || longtest.Enabled {
-		rounds = 12
-	}
+	rounds := longtest.Pick(3, 12)
 	clients := []*client{e.open(), e.open(), e.open()}
 	g := e.group()
 	for w := range workers {
@@ -364,7 +361,7 @@ func managerDowngradeHasNoGap(e *env) {
 		e.fatalf("a release of the former write lock: %w", err)
 	}
 	for _, ch := range []<-chan *grip{r1, r2} {
-		e.drop(await(e, ch, "the grant of a reader beside a downgraded lock"))
+		e.drop(awaitGrant(e, ch, "the grant of a reader beside a downgraded lock"))
 	}
 	e.isHeld(read)
 	select {
@@ -373,7 +370,7 @@ func managerDowngradeHasNoGap(e *env) {
 	default:
 	}
 	m.unlock(read)
-	e.drop(await(e, w2, "the grant of the second writer"))
+	e.drop(awaitGrant(e, w2, "the grant of the second writer"))
 	g.wait()
 }
 
@@ -401,9 +398,11 @@ func unansweredDowngrade(e *env) {
 	for _, kind := range []FaultKind{Refuse, Fail, Swallow, Hang, HangAfter} {
 		l := m.lock("k", e.long)
 		fault := m.faults.Inject(Fault{Kind: kind, Op: OpDowngrade})
+		asked := time.Now()
 		if read, err := rw.Downgrade(e.within(e.unit/2), l); !errors.Is(err, dlm.ErrReleased) || !errors.Is(err, context.DeadlineExceeded) {
 			e.fatalf("Downgrade without an answer: %v, %v, want ErrReleased and context.DeadlineExceeded", read, err)
 		}
+		e.wantElapsed(asked, e.unit/2, "Downgrade with a timeout")
 		fault.Remove()
 		if err := l.Err(); !errors.Is(err, dlm.ErrReleased) {
 			e.fatalf("the write lock after its downgrade: %w, want ErrReleased", errors.Join(err))

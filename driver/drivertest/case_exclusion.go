@@ -8,6 +8,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 var exclusionCases = slices.Concat(
@@ -23,7 +24,7 @@ var exclusionCases = slices.Concat(
 )
 
 func oneHolder(e *env, open func() locker) {
-	const callers, tries = 100, 5
+	callers, tries := longtest.Pick(32, 100), longtest.Pick(3, 5)
 	lockers := []locker{open(), open(), open(), open()}
 	var inside, wins atomic.Int64
 	begin := make(chan struct{})
@@ -77,7 +78,7 @@ func readersXorWriter(e *env, open func() locker) {
 	e.drop(w)
 	e.drop(e.take(b, "k", reader))
 
-	const callers, tries = 24, 6
+	callers, tries := longtest.Pick(12, 24), longtest.Pick(4, 6)
 	var readers, writers atomic.Int64
 	begin := make(chan struct{})
 	g := e.group()
@@ -135,7 +136,7 @@ func permits(e *env, open func() locker) {
 		e.drop(p)
 	}
 
-	const callers, tries = 30, 5
+	callers, tries := longtest.Pick(12, 30), longtest.Pick(4, 5)
 	var inside atomic.Int64
 	begin := make(chan struct{})
 	g := e.group()

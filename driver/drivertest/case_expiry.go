@@ -3,6 +3,8 @@ package drivertest
 import (
 	"slices"
 	"time"
+
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 var expiryCases = slices.Concat(
@@ -19,11 +21,22 @@ var expiryCases = slices.Concat(
 
 func expiredGrantIsTaken(e *env, open func() locker) {
 	a, b := open(), open()
-	expiry := time.Now().Add(e.unit - drift(e.unit))
+	asked := time.Now()
 	first := e.take(a, "k", want{ttl: e.unit})
+	granted := time.Now()
 	a.die()
-	e.deniedUntil(expiry, b, "k", want{})
-	second := e.obtain(b, "k", want{})
+	e.deniedUntil(asked.Add(e.unit-drift(e.unit)), b, "k", want{})
+	var second *grip
+	if e.props.SessionLeases {
+		second = e.obtain(b, "k", want{})
+	} else {
+		if e.exact() {
+			sleepUntil(asked.Add(first.ttl - instant))
+			e.denied(b, "k", want{})
+		}
+		e.awaitExpiry(granted, first.ttl)
+		second = e.take(b, "k", want{})
+	}
 	if second.owner == first.owner {
 		e.fatalf("both holders have the owner value %q", first.owner)
 	}
@@ -34,26 +47,23 @@ func expiredGrantIsTaken(e *env, open func() locker) {
 	e.drop(second)
 }
 
+// fullTTLFromTheGrant queues holders that never release. The history checks that
+// each keeps the key for its full TTL.
 func fullTTLFromTheGrant(e *env, open func() locker) {
+	waiters := longtest.Pick(2, 3)
 	first := open()
 	e.take(first, "k", want{ttl: e.unit})
-	// Nobody releases anything. That each of them gets its full TTL, and that
-	// no two of them hold the key together, is what the recorder checks.
 	g := e.group()
-	type entered struct {
-		at   time.Time
-		held *grip
-	}
-	var got []entered
-	order := make(chan entered, 3)
-	for range 3 {
+	grants := make(chan time.Time, waiters)
+	for range waiters {
 		l := open()
 		g.start(func() {
 			held := e.obtain(l, "k", want{ttl: e.unit})
-			order <- entered{time.Now(), held}
-			if held.lock != nil {
-				if left := time.Until(held.lock.Deadline()); left < e.unit/2 {
-					e.fatalf("a lock with TTL %v was handed out with %v left", e.unit, left)
+			grants <- time.Now()
+			if held.lock != nil && e.exact() {
+				// Without renewal, a Manager accepts a hand-over that has lost a tenth of its TTL.
+				if left, least := time.Until(held.lock.Deadline()), e.unit-drift(e.unit)-e.unit/10; left < least {
+					e.fatalf("a lock with a TTL of %v has %v left when it is returned, want at least %v", e.unit, left, least)
 				}
 			}
 			l.die()
@@ -61,17 +71,13 @@ func fullTTLFromTheGrant(e *env, open func() locker) {
 	}
 	first.die()
 	g.wait()
-	close(order)
-	for o := range order {
-		got = append(got, o)
-	}
-	if e.props.SessionLeases {
-		return // a session ends when the store sees fit
-	}
-	for i := 1; i < len(got); i++ {
-		if gap := got[i].at.Sub(got[i-1].at); gap < e.unit/2 {
-			e.fatalf("grants with TTL %v follow each other after %v", e.unit, gap)
+	close(grants)
+	previous := <-grants
+	for next := range grants {
+		if gap := next.Sub(previous); e.exact() && !e.props.SessionLeases && gap < e.unit {
+			e.fatalf("two grants with a TTL of %v are only %v apart", e.unit, gap)
 		}
+		previous = next
 	}
 }
 
@@ -79,14 +85,5 @@ func queueMovesWhenAHolderDies(e *env, open func() locker) {
 	dead := open()
 	e.take(dead, "k", want{ttl: e.unit})
 	dead.die()
-	g := e.group()
-	var queue []<-chan *grip
-	for range 3 {
-		queue = append(queue, e.queue(g, open(), "k", want{}))
-	}
-	for _, ch := range queue {
-		// The next one gets it only after this one has released it.
-		e.drop(await(e, ch, "the grant of the next in the queue"))
-	}
-	g.wait()
+	e.wantServedInOrder([]locker{open(), open(), open()}, 3, func() {})
 }

@@ -52,18 +52,18 @@ func inspectTellsTheTruth(e *env) {
 	granted := time.Now()
 	b.enqueue(driver.Request{Key: "k", Owner: "b"})
 	a.enqueue(driver.Request{Key: "k", Owner: "c"})
-	pass(granted.Add(e.unit / 4))
+	sleepUntil(granted.Add(e.unit / 4))
 	info := look("k", 1, 1, 2)
 	age := time.Since(began)
 	h := info.Holders[0]
 	if h.Owner != "a" || h.Token != lease.Token || h.Mode != driver.Exclusive || h.TTL != lease.TTL && !e.props.SessionLeases {
 		e.fatalf("the holder is %+v, want %+v", h, lease)
 	}
-	slack := 50 * time.Millisecond
+	slack := e.rounding()
 	if h.Held < e.unit/4-slack || h.Held > age+slack { // it was granted between began and granted
 		e.fatalf("held for %v, want between %v and %v", h.Held, e.unit/4, age)
 	}
-	if !e.props.SessionLeases && (h.Remaining <= 0 || h.Remaining > lease.TTL) {
+	if !e.props.SessionLeases && (h.Remaining <= 0 || h.Remaining > lease.TTL || e.exact() && h.Remaining != lease.TTL-age) {
 		e.fatalf("%v remain of a TTL of %v", h.Remaining, lease.TTL)
 	}
 	if e.props.FairQueue {
@@ -72,7 +72,7 @@ func inspectTellsTheTruth(e *env) {
 		}
 	}
 	for _, w := range info.Waiters {
-		if w.Mode != driver.Exclusive || w.Waiting < 0 || w.Waiting > age+slack {
+		if w.Mode != driver.Exclusive || w.Waiting < 0 || w.Waiting > age+slack || e.exact() && w.Waiting != age {
 			e.fatalf("the waiter %+v has been waiting for less than %v", w, age)
 		}
 	}
@@ -85,7 +85,7 @@ func inspectTellsTheTruth(e *env) {
 	// What has expired is not shown, though nobody has touched it since.
 	if !e.props.SessionLeases {
 		lease = a.grant(driver.Request{Key: "k", Owner: "a", TTL: e.unit})
-		pass(expired(time.Now(), lease.TTL))
+		e.awaitExpiry(time.Now(), lease.TTL)
 		look("k", 0, 0, 0)
 	}
 	if e.props.Permits {

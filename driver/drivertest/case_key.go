@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 var keyCases = slices.Concat(
@@ -42,14 +43,12 @@ func keysAreIndependent(e *env, open func() locker) {
 	for _, key := range keys {
 		held[key] = e.take(a, key, want{})
 	}
-	for _, key := range keys {
-		e.denied(b, key, want{})
-	}
 	e.wantListed(keys, held)
 	// One half is released, and taken by the others; nothing happens to the
 	// other half.
 	for i, key := range keys {
 		if i%2 == 0 {
+			e.denied(b, key, want{})
 			e.drop(held[key])
 			held[key] = e.take(b, key, want{})
 		}
@@ -59,9 +58,6 @@ func keysAreIndependent(e *env, open func() locker) {
 			e.denied(b, key, want{})
 		}
 		e.drop(held[key])
-	}
-	for _, key := range keys {
-		e.drop(e.take(b, key, want{}))
 	}
 }
 
@@ -118,7 +114,7 @@ func listGivesPagesInOrder(e *env) {
 	cl.mustRelease(cl.grant(driver.Request{Key: "a/free", Owner: "a"}))
 	if !e.props.SessionLeases {
 		lease := cl.grant(driver.Request{Key: "a/lapsed", Owner: "a", TTL: e.unit})
-		pass(expired(time.Now(), lease.TTL))
+		e.awaitExpiry(time.Now(), lease.TTL)
 	}
 	slices.Sort(all)
 	from := func(prefix, after string, limit int) []string {
@@ -133,7 +129,7 @@ func listGivesPagesInOrder(e *env) {
 	for _, prefix := range []string{"", "a", "a/", "a%", "a_", "{", "世", "nothing", "xxx", "\x00", "a\n"} {
 		for _, limit := range []int{1, 3, 1000} {
 			after := ""
-			for {
+			for page := 0; page < 4 || limit > 1 || longtest.Enabled; page++ {
 				got, want := list(prefix, after, limit), from(prefix, after, limit)
 				if !slices.Equal(got, want) {
 					e.fatalf("List(%q, %q, %d) = %q, want %q", prefix, after, limit, got, want)

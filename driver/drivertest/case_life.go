@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 var lifeCases = []Case{
@@ -49,7 +50,7 @@ func propertiesMakeSense(e *env) {
 	}
 	// The shortest TTL is granted. It may be over before anybody can release it,
 	// and a busy machine may need it all before a quorum has answered once.
-	e.eventually("the shortest TTL is granted", func() bool {
+	e.eventuallyWithin(e.patience, "the shortest TTL is granted", func() bool {
 		_, err := cl.acquire(driver.Request{Key: "k", Owner: "a", TTL: max(p.MinTTL, time.Millisecond)})
 		if errors.Is(err, driver.ErrInvalid) || errors.Is(err, errors.ErrUnsupported) {
 			e.fatalf("the shortest TTL is refused: %w", err)
@@ -136,7 +137,7 @@ func closeKeepsGrants(e *env) {
 // storm lets many callers do what they like on a few keys. The recorder finds
 // out whether the answers fit together.
 func storm(e *env) {
-	const callers, rounds = 24, 30
+	callers, rounds := longtest.Pick(12, 24), longtest.Pick(10, 30)
 	clients := []*client{e.open(), e.open(), e.open()}
 	keys := []string{"k1", "k2", "k3"}
 	seed := rand.Uint64()
@@ -157,7 +158,7 @@ func storm(e *env) {
 	// does not stay.
 	for _, key := range keys {
 		req := driver.Request{Key: key, Owner: e.name("after")}
-		e.eventuallyWithin(e.patience+stormTTL(e), "key "+key+" is free after the storm", func() bool {
+		e.eventuallyWithin(stormTTL(e), "key "+key+" is free after the storm", func() bool {
 			lease, err := clients[0].acquire(req)
 			return err == nil && clients[0].release(lease) == nil
 		})

@@ -1,6 +1,7 @@
 package drivertest
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -30,14 +31,16 @@ var livenessCases = []Case{
 	},
 }
 
-// bound is how long dead waiters may hold up a live one.
-func (e *env) bound() time.Duration {
-	if e.props.LivenessWindow == 0 {
-		return e.patience // their session's time
+// deadWaitersGone returns the time from which waiters that have died by now must no
+// longer block a key that has just been released.
+func (e *env) deadWaitersGone() time.Time {
+	switch {
+	case e.props.LivenessWindow == 0:
+		return time.Now().Add(e.patience) // the store decides when their session ends
+	case e.exact():
+		return e.expiry(time.Now(), e.ticketLife())
 	}
-	// They lapse after three quarters of a window; the rest is for slow
-	// machines.
-	return 2 * e.props.LivenessWindow
+	return e.expiry(time.Now(), e.props.LivenessWindow)
 }
 
 func deadWaitersCostOneWindow(e *env) {
@@ -49,12 +52,8 @@ func deadWaitersCostOneWindow(e *env) {
 	}
 	dead.die()
 	live.enqueue(driver.Request{Key: "k", Owner: "live"})
-	released := time.Now()
 	a.mustRelease(lease)
-	held := live.wait(driver.Request{Key: "k", Owner: "live"})
-	if took := time.Since(released); took > e.bound() {
-		e.fatalf("%d dead waiters held up a live one for %v, want at most %v", crowd, took, e.bound())
-	}
+	held := live.waitUntil(e.deadWaitersGone(), driver.Request{Key: "k", Owner: "live"})
 	live.mustRelease(held)
 	a.mustRelease(a.wait(driver.Request{Key: "k", Owner: "after"}))
 }
@@ -65,14 +64,15 @@ func grantOfADeadWaiterLapses(e *env) {
 	asked := time.Now()
 	dead.enqueue(driver.Request{Key: "k", Owner: "dead", TTL: 10 * e.long})
 	dead.die()
-	released := time.Now()
 	a.mustRelease(lease)
-	held := live.wait(driver.Request{Key: "k", Owner: "live"})
-	if life := e.props.LivenessWindow / 4 * 3; e.props.FairQueue && time.Since(asked) < life-drift(life) {
-		e.fatalf("the key was granted to somebody else %v after the waiter was last heard of", time.Since(asked))
+	gone, life := e.deadWaitersGone(), e.ticketLife()
+	if e.exact() && e.props.FairQueue && life > 0 {
+		sleepUntil(asked.Add(life - instant))
+		live.enqueue(driver.Request{Key: "k", Owner: "live"})
 	}
-	if took := time.Since(released); took > e.bound() {
-		e.fatalf("a grant that was handed to a dead waiter held up a live one for %v, want at most %v", took, e.bound())
+	held := live.waitUntil(gone, driver.Request{Key: "k", Owner: "live"})
+	if e.props.FairQueue && time.Since(asked) < life-drift(life) {
+		e.fatalf("a waiter lost its grant %v after its last request, want %v", time.Since(asked), life)
 	}
 	if e.props.LivenessWindow > 0 && !e.props.SessionLeases {
 		// The dead one rises again.
@@ -93,7 +93,7 @@ func grantIsConfirmed(e *env) {
 		e.group().start(func() {
 			_ = n.Listen(ctx, "m", func(event driver.Event) { events <- event })
 		})
-		await(e, events, "EventUp")
+		awaitWithin(e, events, e.patience, "EventUp")
 	}
 	// One is confirmed by Acquire.
 	lease := a.grant(driver.Request{Key: "k1", Owner: "a"})
@@ -105,20 +105,27 @@ func grantIsConfirmed(e *env) {
 		// The other one by Extend, if the event told of it.
 		lease = a.grant(driver.Request{Key: "k2", Owner: "a"})
 		req.Key = "k2"
-		b.enqueue(req)
-		a.mustRelease(lease)
+		asked := time.Now()
+		if !e.beforeExpiry(asked, e.ticketLife(), func() {
+			b.enqueue(req)
+			a.mustRelease(lease)
+		}) {
+			return
+		}
 		event := await(e, events, "the wake-up of a waiter")
 		for event.Lease.Key != "k2" {
 			event = await(e, events, "the wake-up of a waiter") // news of k1 came late
 		}
 		if event.Kind == driver.EventGrant {
-			b.mustExtend(event.Lease, e.long)
+			if !e.beforeExpiry(asked, e.ticketLife(), func() { b.mustExtend(event.Lease, e.long) }) {
+				return
+			}
 			confirmed = append(confirmed, event.Lease)
 		} else {
 			b.mustRelease(b.grant(req))
 		}
 	}
-	pass(time.Now().Add(e.props.LivenessWindow))
+	time.Sleep(e.props.LivenessWindow)
 	for _, lease := range confirmed {
 		c.refuse(driver.Request{Key: lease.Key, Owner: "c"})
 		b.mustExtend(lease, e.long)
@@ -129,41 +136,39 @@ func grantIsConfirmed(e *env) {
 func liveWaiterKeepsItsPlace(e *env) {
 	a, b := e.open(), e.open()
 	lease := a.grant(driver.Request{Key: "k", Owner: "a"})
-	// The waiters repeat their requests as seldom as the contract allows.
-	window := e.props.LivenessWindow
-	if window == 0 {
-		window = 4 * e.unit
-	}
-	begin := time.Now()
-	stop := begin.Add(window * 7 / 4)
 	waiters := []string{"w1", "w2", "w3"}
-	tickets := make([]int64, len(waiters))
-	for i, owner := range waiters {
-		held := b.enqueue(driver.Request{Key: "k", Owner: owner})
-		e.wantPosition(held, i+1)
-		tickets[i] = held.Ticket
+	tickets := make(map[string]int64)
+	refresh := func() {
+		for i, owner := range waiters {
+			held := b.enqueue(driver.Request{Key: "k", Owner: owner})
+			e.wantPosition(held, i+1)
+			if old, ok := tickets[owner]; ok && held.Ticket != old {
+				e.fatalf("ticket %d changed to %d although it was refreshed in time", old, held.Ticket)
+			}
+			tickets[owner] = held.Ticket
+		}
 	}
-	g := e.group()
-	for i, owner := range waiters {
-		g.start(func() {
-			for time.Now().Before(stop) {
-				time.Sleep(window / 4)
-				held := b.enqueue(driver.Request{Key: "k", Owner: owner})
-				e.wantPosition(held, i+1)
-				if held.Ticket != tickets[i] {
-					e.fatalf("ticket %d became %d while it was refreshed in time", tickets[i], held.Ticket)
+	// The waiters refresh as often as package dlm does, for longer than a ticket that
+	// is not refreshed keeps its position.
+	interval := cmp.Or(e.props.LivenessWindow/4, e.unit/2)
+	last := time.Now()
+	for range 8 {
+		start := time.Now()
+		if !e.beforeExpiry(last, e.ticketLife(), refresh) {
+			return
+		}
+		last = start
+		sleepUntil(start.Add(interval))
+	}
+	e.beforeExpiry(last, e.ticketLife(), func() {
+		a.mustRelease(lease)
+		for i, owner := range waiters {
+			for _, later := range waiters[i+1:] {
+				if e.props.FairQueue {
+					b.enqueue(driver.Request{Key: "k", Owner: later})
 				}
 			}
-		})
-	}
-	g.wait()
-	a.mustRelease(lease)
-	for i, owner := range waiters {
-		for _, later := range waiters[i+1:] {
-			if e.props.FairQueue {
-				b.enqueue(driver.Request{Key: "k", Owner: later})
-			}
+			b.mustRelease(b.wait(driver.Request{Key: "k", Owner: owner}))
 		}
-		b.mustRelease(b.wait(driver.Request{Key: "k", Owner: owner}))
-	}
+	})
 }

@@ -50,11 +50,9 @@ func closeEndsEverything(e *env) {
 	behind := e.queue(g, c, "k", want{})
 	begin := time.Now()
 	a.shut()
-	if took := time.Since(begin); took > soon {
-		e.fatalf("Close took %v", took)
-	}
+	e.wantElapsed(begin, 0, "Close")
 	for _, l := range locks {
-		e.isLost(l, dlm.ReasonClosed)
+		e.isLost(l, 0, dlm.ReasonClosed)
 		if !errors.Is(l.Err(), dlm.ErrClosed) {
 			e.fatalf("Err of a lock after Close: %v, want ErrClosed to match", l.Err())
 		}
@@ -64,7 +62,7 @@ func closeEndsEverything(e *env) {
 		e.fatalf("the cause of a lock's context after Close is %v, want ErrLost", context.Cause(ctx))
 	}
 	b.unlock(blocked)
-	e.drop(await(e, behind, "the grant of the waiter behind those of a closed manager"))
+	e.drop(awaitGrant(e, behind, "the grant of the waiter behind those of a closed manager"))
 	g.wait()
 }
 
@@ -121,9 +119,7 @@ func closeFreesWhatItCan(e *env) {
 	if err == nil || !strings.Contains(err.Error(), keys[2]) || !strings.Contains(err.Error(), keys[5]) {
 		e.fatalf("Close with two failed releases: %v, want both named", err)
 	}
-	if took := time.Since(ended); took > soon {
-		e.fatalf("Close returned %v after its context had ended", took)
-	}
+	e.wantElapsed(ended, 0, "returning from Close after its context ended")
 	for i, key := range keys {
 		switch {
 		case i != 2 && i != 5:

@@ -32,9 +32,14 @@ var managerFaultCases = []Case{
 	},
 }
 
-// free checks that a key is free, though perhaps not at once: a manager may
-// clean up in the background.
-func (e *env) free(key string) {
+// free checks that a key is free.
+func (e *env) free(key string) { e.freeWithin(0, key) }
+
+// freeAfterRetry checks that a key is free once a manager has repeated a release or
+// withdrawal in the background. Its first two pauses add up to three retry intervals.
+func (e *env) freeAfterRetry(key string) { e.freeWithin(3*retryInterval, key) }
+
+func (e *env) freeWithin(d time.Duration, key string) {
 	e.mu.Lock()
 	l := e.prober
 	e.mu.Unlock()
@@ -44,7 +49,7 @@ func (e *env) free(key string) {
 		e.prober = l
 		e.mu.Unlock()
 	}
-	e.eventually("key "+key+" is free", func() bool {
+	e.eventuallyWithin(d, "key "+key+" is free", func() bool {
 		held, err := l.try(key, want{})
 		if err != nil {
 			return false
@@ -95,7 +100,7 @@ func lostAnswerLeavesNothing(e *env) {
 		}
 		await(e, lost.Hit(), "a withdrawal")
 		fault.Remove()
-		e.free("k")
+		e.freeAfterRetry("k")
 	}
 }
 
@@ -112,18 +117,18 @@ func hungStoreDoesNotHoldTheCaller(e *env) {
 			if _, err := acquire(e.within(e.unit / 2)); !errors.Is(err, context.DeadlineExceeded) {
 				e.fatalf("with a store that hangs: %v, want context.DeadlineExceeded", err)
 			}
-			if took := time.Since(asked); took > e.unit/2+soon {
-				e.fatalf("the call returned %v after its context had ended", took-e.unit/2)
-			}
+			e.wantElapsed(asked, e.unit/2, "an acquisition with a timeout")
 			e.free("k")
 		}
 		fault.Remove()
 	}
 	l := m.lock("k", ttl)
 	fault := m.faults.Inject(Fault{Kind: Hang, Op: OpExtend})
+	asked := time.Now()
 	if err := m.ExtendLock(e.within(e.unit/2), l, ttl); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, dlm.ErrLost) {
 		e.fatalf("ExtendLock with a store that hangs: %v, want context.DeadlineExceeded", err)
 	}
+	e.wantElapsed(asked, e.unit/2, "ExtendLock with a timeout")
 	e.isHeld(l)
 	fault.Remove()
 	m.unlock(l)
@@ -163,7 +168,7 @@ func refusingStoreIsNotHammered(e *env) {
 	if _, err := patient.AcquireLock(e.within(500*time.Millisecond), "k", ttl); !errors.Is(err, context.DeadlineExceeded) {
 		e.fatalf("AcquireLock on a store that fails: %v, want context.DeadlineExceeded", err)
 	}
-	if n := patient.faults.Calls(OpAcquire); n > 20 {
+	if n := patient.faults.Calls(OpAcquire); n > 7 { // jitter halves a pause at most: 5+10+20+40+80+160+320 > 500
 		e.fatalf("%d requests within 500ms, with pauses that begin at %v and double", n, cfg.RetryInterval)
 	}
 	fault.Remove()
@@ -191,9 +196,7 @@ func unansweredReleaseIsRepeated(e *env) {
 		if err := m.ReleaseLock(e.within(e.unit/2), l); !errors.Is(err, dlm.ErrIndeterminate) || errors.Is(err, dlm.ErrLost) {
 			e.fatalf("ReleaseLock with a store that hangs: %v, want ErrIndeterminate", err)
 		}
-		if took := time.Since(asked); took > e.unit/2+soon {
-			e.fatalf("the call returned %v after its context had ended", took-e.unit/2)
-		}
+		e.wantElapsed(asked, e.unit/2, "ReleaseLock with a timeout")
 		await(e, l.Done(), "the end of a lock whose release was not answered")
 		fault.Remove()
 		if err := m.ReleaseLock(e.within(e.patience), l); err != nil {
@@ -207,6 +210,6 @@ func unansweredReleaseIsRepeated(e *env) {
 			e.fatalf("ReleaseLock with a store that hangs: %v, want ErrIndeterminate", err)
 		}
 		fault.Remove()
-		e.free("k")
+		e.freeAfterRetry("k")
 	}
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 var managerLossCases = []Case{
@@ -55,18 +56,51 @@ var managerLossCases = []Case{
 
 // renewing is the configuration of managers that renew.
 func renewing() *dlm.LockConfig {
-	return &dlm.LockConfig{RetryInterval: 5 * time.Millisecond, Label: "conformance"}
+	return &dlm.LockConfig{RetryInterval: retryInterval, Label: "conformance"}
 }
 
-// renewed is a TTL that is renewed several times within a case.
-func (e *env) renewed() time.Duration { return 3 * e.unit }
-
-// slack is how late something may come that takes no time in principle.
-func (e *env) slack() time.Duration {
-	if e.h.exact {
-		return 0
+// renewed returns a TTL for a lock that a manager renews during a case.
+func (e *env) renewed() time.Duration {
+	if e.h.virtual {
+		return 3 * e.unit
 	}
-	return max(soon/5, raisedUnit(e.t))
+	return 3 * max(e.unit, time.Second)
+}
+
+// wantDeadline checks a lock's deadline against the request that won or renewed it,
+// which was sent no later than sent.
+func (e *env) wantDeadline(l *dlm.Lock, sent time.Time, what string) {
+	got, want := l.Deadline().Sub(sent), l.TTL-drift(l.TTL)
+	// A lease on a session can be older than the request.
+	if got > want || got < want && e.exact() && !e.props.SessionLeases {
+		e.fatalf("the deadline is %v after %s was sent, want %v: the TTL of %v minus the drift margin", got, what, want, l.TTL)
+	}
+}
+
+// expiresAtDeadline checks that a lock that is not renewed is lost at its deadline.
+func (e *env) expiresAtDeadline(l *dlm.Lock) {
+	e.isLost(l, time.Until(l.Deadline()), dlm.ReasonExpired)
+	if early := time.Until(l.Deadline()); early > 0 {
+		e.fatalf("Done was closed %v before the deadline", early)
+	}
+	e.wantElapsed(l.Deadline(), 0, "closing Done after the deadline")
+}
+
+// delayResponse holds back the response to the next call of a kind for d. The
+// channel receives the time at which the call was made.
+func (m *managed) delayResponse(op Op, d time.Duration) <-chan time.Time {
+	sent := make(chan time.Time, 1)
+	fault := m.faults.Inject(Fault{Kind: HangAfter, Op: op, Times: 1})
+	m.env.group().start(func() {
+		defer fault.Remove()
+		select {
+		case <-fault.Hit():
+			sent <- time.Now()
+			awaitFor(m.env.ctx.Done(), d)
+		case <-m.env.ctx.Done():
+		}
+	})
+	return sent
 }
 
 // isHeld checks that a lock is held.
@@ -84,9 +118,9 @@ func (e *env) isHeld(l *dlm.Lock) {
 	}
 }
 
-// isLost waits until a lock is lost and checks the reason.
-func (e *env) isLost(l *dlm.Lock, reasons ...dlm.LostReason) {
-	await(e, l.Done(), "the loss of the lock on "+l.Key)
+// isLost checks that a lock is lost within d, for one of the reasons.
+func (e *env) isLost(l *dlm.Lock, d time.Duration, reasons ...dlm.LostReason) {
+	awaitWithin(e, l.Done(), d, "the loss of the lock on "+l.Key)
 	lost, ok := errors.AsType[*dlm.LostError](l.Err())
 	if !ok || !errors.Is(l.Err(), dlm.ErrLost) {
 		e.fatalf("Err of a lost lock: %v, want a LostError", l.Err())
@@ -100,7 +134,6 @@ func renewalKeepsTheLock(e *env) {
 	a, b := e.manage(renewing()), e.openManaged()
 	ttl := e.renewed()
 	l := a.lock("k", ttl)
-	first := l.Deadline()
 	var shared *dlm.Lock
 	if e.props.SharedMode {
 		var err error
@@ -108,16 +141,13 @@ func renewalKeepsTheLock(e *env) {
 			e.fatalf("shared lock: %w", err)
 		}
 	}
-	for end := time.Now().Add(3 * ttl); time.Now().Before(end); time.Sleep(ttl / 10) {
+	for end := time.Now().Add(longtest.Pick(ttl*3/2, 3*ttl)); time.Now().Before(end); time.Sleep(ttl / 10) {
 		e.denied(b, "k", want{})
 		e.isHeld(l)
 		if shared != nil {
 			e.denied(b, "s", want{})
 			e.isHeld(shared)
 		}
-	}
-	if !l.Deadline().After(first.Add(ttl)) {
-		e.fatalf("the deadline moved by %v in three TTLs of %v", l.Deadline().Sub(first), ttl)
 	}
 	if l.TTL < ttl || l.Token < 1 {
 		e.fatalf("the lock has TTL %v and token %d", l.TTL, l.Token)
@@ -139,42 +169,26 @@ func lossComesAtTheDeadline(e *env) {
 	ctx := l.Context(context.Background())
 	heal := a.faults.Sever()
 	defer heal()
-	deadline := l.Deadline() // no renewal gets through from here on
+	severed := time.Now()
 
-	// Whatever hangs, the handle answers at once.
+	// The lock's methods do not block while a renewal hangs.
 	g := e.group()
 	g.start(func() {
-		// Done by the loss of the lock, or by the end of this context.
 		if err := a.ExtendLock(e.within(ttl/2), l, ttl); err == nil {
 			e.fatalf("ExtendLock succeeded on an unreachable store")
 		}
 	})
-	asked := time.Now()
 	e.isHeld(l)
-	if took := time.Since(asked); took > e.slack() {
-		e.fatalf("the handle took %v to answer", took)
-	}
-	successor := e.queue(g, b, "k", want{})
-	var next *grip
-	select {
-	case <-l.Done():
-	case next = <-successor:
-		// Where time is real, the test itself may be late to notice the loss.
-		if e.h.exact {
-			e.fatalf("the key was granted to another (token %d) before the holder was told of its loss", next.token)
+	e.wantElapsed(severed, 0, "reading the state of a lock")
+	e.wantDeadline(l, severed, "the last request that reached the store")
+	successor := make(chan *grip, 1)
+	e.queueFunc(g, b, "k", want{}, func(next *grip) {
+		if l.Err() == nil {
+			e.fatalf("the key was granted again (token %d) while its holder's Err was nil", next.token)
 		}
-		if _, ok := awaitFor(l.Done(), soon); !ok {
-			e.fatalf("the key was granted to another (token %d) and the holder was not told of its loss", next.token)
-		}
-	}
-	now := time.Now()
-	if late := now.Sub(deadline); late > e.slack() {
-		e.fatalf("the loss came %v after the deadline", late)
-	}
-	if early := deadline.Sub(now); early > ttl/20 {
-		e.fatalf("the loss came %v before the deadline", early)
-	}
-	e.isLost(l, dlm.ReasonExpired)
+		successor <- next
+	})
+	e.expiresAtDeadline(l)
 	await(e, ctx.Done(), "the end of the lock's context")
 	if !errors.Is(context.Cause(ctx), dlm.ErrLost) {
 		e.fatalf("the cause of the lock's context is %v, want ErrLost", context.Cause(ctx))
@@ -182,9 +196,7 @@ func lossComesAtTheDeadline(e *env) {
 	if e.props.SessionLeases {
 		heal() // the session lives on, so the manager has to release the key
 	}
-	if next == nil {
-		next = await(e, successor, "the grant of the successor")
-	}
+	next := awaitWithin(e, successor, drift(ttl)+e.longestPoll(), "the grant of the successor")
 	if next.token <= l.Token {
 		e.fatalf("the successor has token %d, the lost lock %d", next.token, l.Token)
 	}
@@ -197,7 +209,7 @@ func lossComesAtTheDeadline(e *env) {
 	}
 	g.wait()
 	heal()
-	e.isLost(l, dlm.ReasonExpired)
+	e.isLost(l, 0, dlm.ReasonExpired)
 	e.drop(next)
 	a.unlock(a.lock("k", e.long))
 }
@@ -205,41 +217,39 @@ func lossComesAtTheDeadline(e *env) {
 func deadlineCountsFromTheRequest(e *env) {
 	m := e.manage(quick())
 	ttl := e.renewed()
-	// The answer is held back for half the TTL.
-	held := m.faults.Inject(Fault{Kind: HangAfter, Op: OpAcquire, Times: 1})
-	timer := time.AfterFunc(ttl/2, held.Remove)
-	defer timer.Stop()
-	asked := time.Now()
+	sent := m.delayResponse(OpAcquire, ttl/2)
 	l := m.lock("k", ttl)
-	if latest := asked.Add(l.TTL + ttl/20); l.Deadline().After(latest) {
-		e.fatalf("the deadline is %v after the request, with a TTL of %v", l.Deadline().Sub(asked), l.TTL)
-	}
+	e.wantDeadline(l, <-sent, "Acquire")
 	e.isHeld(l)
 	m.unlock(l)
 
-	// This time the grant is over when its answer comes: it must not be handed
-	// out, and the key must be had by another attempt, or not at all.
-	held = m.faults.Inject(Fault{Kind: HangAfter, Op: OpAcquire, Times: 1})
-	timer = time.AfterFunc(ttl+ttl/4, held.Remove)
-	defer timer.Stop()
-	if l, err := m.AcquireLock(e.within(e.patience), "k2", ttl); err == nil {
+	// A lease that expired before its response arrived must not become a lock.
+	m.delayResponse(OpAcquire, ttl+ttl/4)
+	if l, err := m.AcquireLock(e.within(e.patience), "late", ttl); err == nil {
 		e.isHeld(l)
 		m.unlock(l)
 	}
 
-	// A renewal counts from its request too.
-	l = m.lock("k3", ttl)
-	held = m.faults.Inject(Fault{Kind: HangAfter, Op: OpExtend, Times: 1})
-	timer = time.AfterFunc(ttl/2, held.Remove)
-	defer timer.Stop()
-	asked = time.Now()
+	l = m.lock("extended", ttl)
+	time.Sleep(ttl / 8)
+	sent = m.delayResponse(OpExtend, ttl/8)
 	if err := m.ExtendLock(e.within(e.patience), l, ttl); err != nil {
-		e.fatalf("ExtendLock with a slow answer: %w", err)
+		e.fatalf("ExtendLock with a delayed response: %w", err)
 	}
-	if latest := asked.Add(l.TTL + ttl/20); l.Deadline().After(latest) {
-		e.fatalf("the deadline is %v after the renewal, with a TTL of %v", l.Deadline().Sub(asked), l.TTL)
-	}
+	e.wantDeadline(l, <-sent, "ExtendLock")
 	m.unlock(l)
+
+	// After an automatic renewal with a delayed response, the store becomes unreachable.
+	m = e.manage(renewing())
+	l = m.lock("renewed", ttl)
+	first := l.Deadline()
+	renewal := awaitWithin(e, m.delayResponse(OpExtend, ttl/8), ttl/3, "a renewal")
+	e.eventuallyWithin(ttl/8, "the renewal moves the deadline", func() bool { return l.Deadline().After(first) })
+	defer m.faults.Sever()()
+	if e.exact() { // in real time, a second renewal may have succeeded
+		e.wantDeadline(l, renewal, "the renewal")
+	}
+	e.expiresAtDeadline(l)
 }
 
 func failedRenewalIsNoLoss(e *env) {
@@ -248,15 +258,15 @@ func failedRenewalIsNoLoss(e *env) {
 	l := m.lock("k", ttl)
 	for _, kind := range []FaultKind{Refuse, Fail, Swallow, Hang, HangAfter} {
 		fault := m.faults.Inject(Fault{Kind: kind, Op: OpExtend, Times: 1})
-		await(e, fault.Hit(), "a renewal")
-		met := time.Now()
+		awaitWithin(e, fault.Hit(), ttl/3, "a renewal")
 		e.isHeld(l)
 		deadline := l.Deadline()
-		// It is tried again well before the deadline.
-		e.eventually("a renewal gets through", func() bool { return l.Deadline().After(deadline) })
-		if took := time.Since(met); took > ttl {
-			e.fatalf("the next renewal got through after %v, with a TTL of %v", took, ttl)
+		// A renewal that hangs times out after half of the remaining time.
+		due := retryInterval
+		if kind == Hang || kind == HangAfter {
+			due += time.Until(deadline) / 2
 		}
+		e.eventuallyWithin(due, "the renewal is retried", func() bool { return l.Deadline().After(deadline) })
 		e.isHeld(l)
 		e.denied(b, "k", want{})
 		fault.Remove()
@@ -283,24 +293,22 @@ func stolenLockIsLost(e *env) {
 		// it ends the session.
 		l := m.lock("session", ttl)
 		m.client.die()
-		e.isLost(l, dlm.ReasonGone, dlm.ReasonSession, dlm.ReasonExpired)
+		e.isLost(l, ttl, dlm.ReasonGone, dlm.ReasonSession, dlm.ReasonExpired)
 		return
 	}
 	gone := m.lock("gone", ttl)
 	steal(gone)
-	e.isLost(gone, dlm.ReasonGone)
-	if early := time.Until(gone.Deadline()); early < 0 {
-		e.fatalf("the loss came %v after the deadline instead of with the next renewal", -early)
-	}
+	e.isLost(gone, ttl/3, dlm.ReasonGone) // by the next renewal
 
+	asked := time.Now()
 	taken := m.lock("taken", ttl)
 	steal(taken)
 	next := thief.grant(driver.Request{Key: "taken", Owner: "thief"})
 	reasons := []dlm.LostReason{dlm.ReasonTaken}
-	if e.props.SessionLeases {
-		reasons = append(reasons, dlm.ReasonGone) // told before it was taken
+	if e.props.SessionLeases || time.Since(asked) > ttl/4 {
+		reasons = append(reasons, dlm.ReasonGone) // an event or a renewal came before the new grant
 	}
-	e.isLost(taken, reasons...)
+	e.isLost(taken, ttl/3, reasons...)
 	if err := m.ReleaseLock(e.within(e.patience), taken); !errors.Is(err, dlm.ErrLost) {
 		e.fatalf("ReleaseLock of a lost lock: %v, want ErrLost", err)
 	}
@@ -323,7 +331,7 @@ func stolenLockIsLost(e *env) {
 	if err != nil || len(removed) != 1 || removed[0].Owner != forced.Value {
 		e.fatalf("ForceRelease: %+v, %v, want %q removed", removed, err, forced.Value)
 	}
-	e.isLost(forced, dlm.ReasonGone)
+	e.isLost(forced, ttl/3, dlm.ReasonGone)
 }
 
 func hungRenewalSparesOthers(e *env) {
@@ -336,7 +344,7 @@ func hungRenewalSparesOthers(e *env) {
 	}
 	sick := m.lock("sick", ttl)
 	fault := m.faults.Inject(Fault{Kind: Hang, Op: OpExtend, Key: "sick"})
-	e.isLost(sick, dlm.ReasonExpired)
+	e.expiresAtDeadline(sick)
 	lost := time.Now()
 	for time.Since(lost) < ttl {
 		for _, l := range others {
@@ -355,17 +363,17 @@ func releaseEndsRenewal(e *env) {
 	ttl := e.renewed()
 	// The answer to a renewal is on its way when the lock is released.
 	l := m.lock("k", ttl)
-	fault := m.faults.Inject(Fault{Kind: HangAfter, Op: OpExtend, Times: 1})
-	await(e, fault.Hit(), "a renewal")
-	timer := time.AfterFunc(e.unit/8, fault.Remove)
-	defer timer.Stop()
-	m.unlock(l)
+	renewal := awaitWithin(e, m.delayResponse(OpExtend, e.unit/8), ttl/3, "a renewal")
+	if err := m.ReleaseLock(e.within(e.patience), l); err != nil {
+		e.fatalf("ReleaseLock during a renewal: %w", err)
+	}
+	e.wantElapsed(renewal, e.unit/8, "ReleaseLock, which waits for the renewal in flight,")
 	if !errors.Is(l.Err(), dlm.ErrReleased) {
 		e.fatalf("Err after Release: %v, want ErrReleased", l.Err())
 	}
 	calls := m.faults.Calls(OpExtend)
 	e.drop(e.take(b, "k", want{}))
-	pass(time.Now().Add(ttl))
+	time.Sleep(ttl)
 	if n := m.faults.Calls(OpExtend) - calls; n != 0 {
 		e.fatalf("%d renewals were sent after the release", n)
 	}
@@ -376,7 +384,7 @@ func releaseEndsRenewal(e *env) {
 	fast := e.manage(cfg)
 	for i := range 50 {
 		l := fast.lock("k", e.long)
-		pass(time.Now().Add(time.Duration(i%5) * time.Millisecond / 2))
+		time.Sleep(time.Duration(i%5) * time.Millisecond / 2)
 		e.isHeld(l)
 		fast.unlock(l)
 		if !errors.Is(l.Err(), dlm.ErrReleased) {

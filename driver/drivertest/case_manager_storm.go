@@ -46,11 +46,11 @@ func (r *registry) entered(e *env, l *dlm.Lock) {
 
 func stormWithFaults(e *env) {
 	const callers = 12
-	rounds := longtest.Pick(2, 3)
-	if e.h.exact {
-		rounds = 20 // time costs nothing
+	rounds := 3
+	if e.h.virtual {
+		rounds = longtest.Pick(8, 20)
 	}
-	ttl := e.renewed()
+	ttl := 3 * e.unit
 	seed := rand.Uint64()
 	var managers []*managed
 	for range 3 {
@@ -91,7 +91,7 @@ func stormWithFaults(e *env) {
 		e.fatalf("seed %d: %w", seed, err)
 	}
 	for _, key := range keys {
-		e.free(key)
+		e.freeWithin(e.patience, key)
 	}
 }
 
@@ -117,10 +117,9 @@ func (e *env) stormFault(rnd *rand.Rand, m *managed, ttl time.Duration) (undo fu
 func (e *env) stormTurn(rnd *rand.Rand, m *managed, r *registry, key string, ttl time.Duration) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Duration(rnd.Int64N(int64(3*ttl))))
 	defer cancel()
-	began := time.Now()
 	l, err := m.Acquire(ctx, key, ttl, &dlm.AcquireOptions{NoWait: rnd.IntN(4) == 0})
-	if late := time.Since(began) - 3*ttl; late > soon {
-		e.fatalf("Acquire returned %v after its context had ended", late)
+	if deadline, _ := ctx.Deadline(); e.exact() && time.Since(deadline) > withdrawTimeout {
+		e.fatalf("Acquire returned %v after its context ended, want at most %v", time.Since(deadline), withdrawTimeout)
 	}
 	if err != nil {
 		if l != nil {

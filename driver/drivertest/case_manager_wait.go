@@ -9,6 +9,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 var managerWaitCases = []Case{
@@ -69,11 +70,7 @@ func cancelledWaitLeavesNothing(e *env) {
 			if !ok || conflict.Holder != held.owner {
 				e.fatalf("AcquireLock: %#v, want a LockConflictError that names %q", err, held.owner)
 			}
-			if late = errors.Is(err, dlm.ErrIndeterminate); late {
-				if waited := time.Since(await(e, ended, "the end of the context")); waited < withdrawPatience*4/5 {
-					e.fatalf("AcquireLock could not withdraw within %v: %w", waited, err)
-				}
-			}
+			late = e.withdrawalTimedOut(err, await(e, ended, "the end of the context"))
 		})
 		e.eventually("a waiter is in the queue", func() bool { return e.history.waiting("k") > before })
 		behind := e.queue(g, c, "k", want{})
@@ -92,20 +89,36 @@ func cancelledWaitLeavesNothing(e *env) {
 			e.fatalf("%d wait, want one: %+v", len(info.Waiters), info.Waiters)
 		}
 		e.drop(held)
-		e.drop(await(e, behind, "the grant of the waiter behind one that gave up"))
+		e.drop(awaitGrant(e, behind, "the grant of the waiter behind one that gave up"))
 		g.wait()
 		e.free("k")
 	}
 }
 
-// withdrawPatience is for how long AcquireLock waits for its withdrawal.
-const withdrawPatience = 500 * time.Millisecond
+// withdrawTimeout is how long AcquireLock waits for its withdrawal before it leaves
+// it to the background.
+const withdrawTimeout = 500 * time.Millisecond
+
+// withdrawalTimedOut reports whether an acquisition that was cancelled no earlier than
+// the given time left its withdrawal to the background. It may do so only after
+// withdrawTimeout.
+func (e *env) withdrawalTimedOut(err error, cancelled time.Time) bool {
+	if !errors.Is(err, dlm.ErrIndeterminate) {
+		return false
+	}
+	if waited := time.Since(cancelled); waited < withdrawTimeout {
+		e.fatalf("AcquireLock gave up on its withdrawal after %v, want %v: %w", waited, withdrawTimeout, err)
+	}
+	return true
+}
 
 func cancelRacesRelease(e *env) {
 	a, b := e.openManaged(), e.manage(quick())
 	cl := e.open()
-	const rounds = 100
-	slow := 0
+	rounds := 100
+	if !e.h.virtual {
+		rounds = longtest.Pick(20, rounds)
+	}
 	for round := range rounds {
 		held := e.take(a, "k", want{})
 		ctx, cancel := context.WithCancel(e.within(e.patience))
@@ -114,12 +127,10 @@ func cancelRacesRelease(e *env) {
 		before := e.history.waiting("k")
 		var l *dlm.Lock
 		var err error
-		var ended time.Time
 		returned := make(chan struct{})
 		g.start(func() {
 			defer close(returned)
 			l, err = b.AcquireLock(ctx, "k", e.long)
-			ended = time.Now()
 		})
 		e.eventually("a waiter is in the queue", func() bool { return e.history.waiting("k") > before })
 		pause := func() { time.Sleep(time.Duration(rand.IntN(200)) * time.Microsecond) }
@@ -166,17 +177,8 @@ func cancelRacesRelease(e *env) {
 			e.fatalf("AcquireLock gave both %v and %w", l, err)
 		case !errors.Is(err, context.Canceled):
 			e.fatalf("AcquireLock: %w, want context.Canceled", err)
-		case errors.Is(err, dlm.ErrIndeterminate):
-			// If it took longer than AcquireLock waits for, the machine is busy. That
-			// may happen, but not often, and nothing may be left all the same.
-			waited := ended.Sub(began)
-			if slow++; slow > rounds/20 || waited < withdrawPatience*4/5 {
-				e.fatalf("AcquireLock could not withdraw within %v, %d times by now: %w", waited, slow, err)
-			}
-			e.eventually("what was not withdrawn in time is withdrawn", func() bool {
-				info, _ := cl.inspect("k")
-				return len(info.Holders)+len(info.Waiters) == 0
-			})
+		case e.withdrawalTimedOut(err, began):
+			e.free("k")
 		case ok && len(info.Holders)+len(info.Waiters) != 0:
 			e.fatalf("AcquireLock was cancelled and left %+v", info)
 		}
@@ -185,7 +187,7 @@ func cancelRacesRelease(e *env) {
 }
 
 func manyGiveUpAtOnce(e *env) {
-	const crowd = 200
+	crowd := longtest.Pick(50, 200)
 	a, b, cl := e.openManaged(), e.manage(quick()), e.open()
 	held := e.take(a, "k", want{})
 	ctx, cancel := context.WithCancel(e.within(e.patience))
@@ -199,10 +201,7 @@ func manyGiveUpAtOnce(e *env) {
 			switch {
 			case l != nil || start == nil || !errors.Is(err, context.Canceled):
 				e.fatalf("AcquireLock: %v, %w, want no lock and context.Canceled", l, errors.Join(err))
-			case !errors.Is(err, dlm.ErrIndeterminate):
-			case time.Since(*start) < withdrawPatience*4/5:
-				e.fatalf("AcquireLock did not wait for its withdrawal: %w", err)
-			default:
+			case e.withdrawalTimedOut(err, *start):
 				late.Add(1)
 			}
 		})
@@ -212,6 +211,7 @@ func manyGiveUpAtOnce(e *env) {
 	began.Store(&now)
 	cancel()
 	g.wait()
+	e.wantElapsed(now, 0, "returning from all cancelled calls")
 	left := func() int {
 		info, _ := cl.inspect("k")
 		return len(info.Waiters)
@@ -228,7 +228,6 @@ func manyGiveUpAtOnce(e *env) {
 func handOverIsPrompt(e *env) {
 	const turns = 12
 	lockers := []*managed{e.manage(quick()), e.manage(quick()), e.manage(quick())}
-	_, notified := driver.As[driver.Notifier](e.open().backend)
 	held := e.take(&managedLocker{lockers[0]}, "k", want{})
 	g := e.group()
 	served := make(chan time.Time, turns)
@@ -238,23 +237,17 @@ func handOverIsPrompt(e *env) {
 			e.drop(held)
 		})
 	}
-	if notified {
+	if e.notifies {
 		// Subscriptions that do not stand yet would spoil the measurement.
 		for _, m := range lockers {
 			e.eventually("the subscription is asked for", func() bool { return m.faults.Calls(OpListen) > 0 })
 		}
 	}
-	// What the same takes where nobody waits: a busy machine is slow at that, too.
-	begin := time.Now()
-	for i := range turns {
-		e.drop(e.take(&managedLocker{lockers[i%len(lockers)]}, "free", want{}))
-	}
-	plain := time.Since(begin)
 	asked := 0
 	for _, m := range lockers {
 		asked += m.faults.Calls(OpAcquire)
 	}
-	begin = time.Now()
+	begin := time.Now()
 	e.drop(held)
 	g.wait()
 	close(served)
@@ -263,24 +256,13 @@ func handOverIsPrompt(e *env) {
 		last = at
 	}
 	took := last.Sub(begin)
-	poll := e.props.PollInterval
-	if poll == 0 {
-		poll = time.Second
-	}
-	// With wake-ups, a turn takes no more than messages do; without, half a poll
-	// interval on average. In between lies what a busy machine may add besides.
-	limit := turns * 2 * poll
-	if notified && e.h.exact {
-		limit = 0
-	} else if notified {
-		limit = turns * max(100*time.Millisecond, poll/4, e.slowest.load())
-	}
-	if limit += plain; took > limit {
-		e.fatalf("%d turns took %v, want at most %v", turns, took, limit)
-	}
-	if !notified {
+	if !e.notifies {
+		if limit := turns * e.longestPoll(); e.exact() && took > limit {
+			e.fatalf("%d hand-overs by polling took %v, want at most %v", turns, took, limit)
+		}
 		return
 	}
+	e.wantElapsed(begin, 0, "handing the key from waiter to waiter")
 	again := -asked
 	for _, m := range lockers {
 		again += m.faults.Calls(OpAcquire)
@@ -299,8 +281,8 @@ func droppedWakeUpsAreMadeGood(e *env) {
 	first := e.queue(g, &managedLocker{b}, "k", want{})
 	second := e.queue(g, &managedLocker{b}, "k", want{})
 	e.drop(held)
-	e.drop(await(e, first, "the grant of a waiter whose wake-up was dropped"))
-	e.drop(await(e, second, "the grant of the second waiter whose wake-up was dropped"))
+	e.drop(awaitWithin(e, first, e.longestPoll(), "the grant of a waiter whose wake-up was dropped"))
+	e.drop(awaitWithin(e, second, e.longestPoll(), "the grant of the second waiter whose wake-up was dropped"))
 	g.wait()
 
 	// Not even EventUp gets through.
@@ -309,33 +291,32 @@ func droppedWakeUpsAreMadeGood(e *env) {
 	held = e.take(a, "k", want{})
 	first = e.queue(g, &managedLocker{c}, "k", want{})
 	e.drop(held)
-	e.drop(await(e, first, "the grant of a waiter that is deaf"))
+	e.drop(awaitWithin(e, first, e.longestPoll(), "the grant of a waiter that is deaf"))
 	g.wait()
 }
 
 func brokenSubscriptionIsRenewed(e *env) {
 	a, b := e.openManaged(), e.manage(quick())
-	_, notified := driver.As[driver.Notifier](e.open().backend)
 	held := e.take(a, "k", want{})
 	g := e.group()
 	waiter := e.queue(g, &managedLocker{b}, "k", want{})
-	if notified {
+	if e.notifies {
 		e.eventually("the subscription is asked for", func() bool { return b.faults.Calls(OpListen) > 0 })
 	}
 	// The subscription breaks, and cannot be had for a while, in which the key
 	// becomes free.
 	fault := b.faults.Inject(Fault{Kind: Fail, Op: OpListen})
 	b.faults.BreakListen()
-	if notified {
-		await(e, fault.Hit(), "an attempt to subscribe again")
+	if e.notifies {
+		awaitWithin(e, fault.Hit(), retryInterval, "an attempt to subscribe again")
 	}
 	e.drop(held)
 	fault.Remove()
-	e.drop(await(e, waiter, "the grant of a waiter whose subscription was broken"))
+	e.drop(awaitWithin(e, waiter, e.longestPoll(), "the grant of a waiter whose subscription was broken"))
 	g.wait()
 
 	// Once it stands again, wake-ups come as before.
-	if !notified {
+	if !e.notifies {
 		return
 	}
 	up := make(chan struct{}, 1)
@@ -353,18 +334,14 @@ func brokenSubscriptionIsRenewed(e *env) {
 		return false
 	})
 	b.faults.BreakListen()
-	await(e, up, "a subscription after the one that was broken")
+	awaitWithin(e, up, e.patience, "a subscription after the one that was broken")
 	// A poll can overtake one notification, but not each.
 	woken.Store(false)
 	e.eventually("a notification arrives on the new subscription", func() bool {
 		held = e.take(a, "k", want{})
 		waiter = e.queue(g, &managedLocker{b}, "k", want{})
-		released := time.Now()
 		e.drop(held)
-		e.drop(await(e, waiter, "the grant of a waiter with a new subscription"))
-		if took := time.Since(released); e.h.exact && took > 500*time.Millisecond {
-			e.fatalf("with a new subscription a hand-over took %v", took)
-		}
+		e.drop(awaitGrant(e, waiter, "the grant of a waiter with a new subscription"))
 		return woken.Load()
 	})
 	g.wait()

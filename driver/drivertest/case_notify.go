@@ -47,8 +47,7 @@ type ear struct {
 // hearing says whether the backend can tell of changes. If not, it checks that
 // a manager's waiters are served all the same.
 func (e *env) hearing() bool {
-	_, ok := driver.As[driver.Notifier](e.open().backend)
-	if ok {
+	if e.notifies {
 		return true
 	}
 	a, b := e.openManaged(), e.openManaged()
@@ -56,7 +55,7 @@ func (e *env) hearing() bool {
 	g := e.group()
 	waiter := e.queue(g, b, "k", want{})
 	e.drop(held)
-	e.drop(await(e, waiter, "the grant of a waiter that nobody can wake"))
+	e.drop(awaitGrant(e, waiter, "the grant of a waiter that nobody can wake"))
 	g.wait()
 	return false
 }
@@ -108,7 +107,11 @@ func (r *ear) event(n int) driver.Event {
 			return r.events[n]
 		}
 		r.mu.Unlock()
-		await(r.env, more, "an event")
+		if n == 0 { // the contract sets no time for EventUp
+			awaitWithin(r.env, more, r.env.patience, "EventUp")
+		} else {
+			await(r.env, more, "an event")
+		}
 	}
 }
 

@@ -47,7 +47,7 @@ func (e *env) lapse(l locker, g *grip, granted time.Time) {
 		raw.mustRelease(driver.Lease{Key: "k", Owner: g.owner, Token: g.token})
 		return
 	}
-	pass(expired(granted, g.ttl))
+	e.awaitExpiry(granted, g.ttl)
 	if m, ok := l.(*managedLocker); ok && e.props.SessionLeases {
 		e.eventually("the manager releases its expired lock", func() bool {
 			info, _ := m.client.inspect("k")
@@ -81,15 +81,16 @@ func expiredGrantIsNotRevived(e *env, open func() locker) {
 		e.fatalf("a refused renewal left a grant of %q", info.Holders[0].Owner)
 	}
 
-	second := e.take(b, "k", want{ttl: 2 * e.unit})
+	asked := time.Now()
+	second := e.take(b, "k", want{ttl: e.unit})
 	granted := time.Now()
-	e.wantLost(first.extend(e.long), "a renewal after expiry, with the key taken",
-		driver.ReasonTaken, driver.ReasonExpired)
-	if info, ok := cl.inspect("k"); ok {
-		if len(info.Holders) != 1 || info.Holders[0].Owner != second.owner {
-			e.fatalf("the key is held by %+v, want %q alone", info.Holders, second.owner)
+	e.beforeExpiry(asked, e.unit, func() {
+		e.wantLost(first.extend(e.long), "Extend of an expired grant whose key is taken",
+			driver.ReasonTaken, driver.ReasonExpired)
+		if info, ok := cl.inspect("k"); ok && (len(info.Holders) != 1 || info.Holders[0].Owner != second.owner) {
+			e.fatalf("the holders are %+v, want only %q", info.Holders, second.owner)
 		}
-	}
+	})
 	e.lapse(b, second, granted)
 	// Had the renewal touched the second grant, it would still be there.
 	e.drop(e.take(a, "k", want{}))

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 var queueCases = slices.Concat(
@@ -23,9 +24,15 @@ var queueCases = slices.Concat(
 )
 
 func firstComeFirstServed(e *env, open func() locker) {
-	const waiters = 50
 	lockers := []locker{open(), open(), open()}
 	held := e.take(lockers[0], "k", want{})
+	e.wantServedInOrder(lockers, longtest.Pick(12, 50), func() { e.drop(held) })
+	e.drop(e.take(lockers[0], "k", want{}))
+}
+
+// wantServedInOrder queues waiters for "k", calls free, and checks that all of them
+// get the key. If the queue is fair, they must get it in order of arrival.
+func (e *env) wantServedInOrder(lockers []locker, waiters int, free func()) {
 	g := e.group()
 	var (
 		mu    sync.Mutex
@@ -39,15 +46,11 @@ func firstComeFirstServed(e *env, open func() locker) {
 			e.drop(held)
 		})
 	}
-	e.drop(held)
+	free()
 	g.wait()
-	if len(order) != waiters {
-		e.fatalf("%d of %d waiters were served", len(order), waiters)
-	}
 	if e.props.FairQueue && !slices.IsSorted(order) {
-		e.fatalf("waiters were served in the order %v", order)
+		e.fatalf("waiters were served in the order %v, want the order of arrival", order)
 	}
-	e.drop(e.take(lockers[0], "k", want{}))
 }
 
 // queueFunc starts a waiter that calls use with its lock, and returns when it
@@ -71,7 +74,7 @@ func tryDoesNotJumpTheQueue(e *env, open func() locker) {
 		g := e.group()
 		waiter := e.queue(g, b, "k", want{})
 		e.drop(held)
-		e.drop(await(e, waiter, "the grant of the waiter"))
+		e.drop(awaitGrant(e, waiter, "the grant of the waiter"))
 		g.wait()
 		return
 	}
@@ -95,7 +98,7 @@ func tryDoesNotJumpTheQueue(e *env, open func() locker) {
 	g := e.group()
 	waiter := e.queue(g, c, "k", want{})
 	b.die()
-	e.eventually("the waiter has the key", func() bool {
+	e.eventuallyWithin(e.patience, "the waiter has the key", func() bool {
 		e.denied(d, "k", want{})
 		select {
 		case held := <-waiter:

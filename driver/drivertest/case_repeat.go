@@ -40,15 +40,19 @@ var extendCases = []Case{
 
 func repeatedAcquireReturnsTheGrant(e *env) {
 	a, b := e.open(), e.open()
+	asked := time.Now()
 	lease := a.grant(driver.Request{Key: "k", Owner: "a", TTL: e.unit})
-	granted := time.Now()
-	for _, ttl := range []time.Duration{0, e.unit} { // a long one, then a shorter one
-		again := a.grant(driver.Request{Key: "k", Owner: "a", TTL: ttl, Enqueue: true})
-		if again.Token != lease.Token {
-			e.fatalf("repeated Acquire answered token %d, the grant has %d", again.Token, lease.Token)
+	repeat := func(ttl time.Duration) {
+		if again := a.grant(driver.Request{Key: "k", Owner: "a", TTL: ttl, Enqueue: true}); again.Token != lease.Token {
+			e.fatalf("a repeated Acquire returned token %d, want %d", again.Token, lease.Token)
 		}
 	}
-	pass(expired(granted, lease.TTL))
+	if !e.beforeExpiry(asked, e.unit, func() { repeat(e.long) }) {
+		return
+	}
+	repeat(e.unit) // must not shorten the lease
+	granted := time.Now()
+	e.awaitExpiry(granted, lease.TTL)
 	b.refuse(driver.Request{Key: "k", Owner: "b"})
 	if info, ok := a.inspect("k"); ok && (len(info.Holders) != 1 || len(info.Waiters) != 0) {
 		e.fatalf("one owner that repeats itself makes %d holders and %d waiters", len(info.Holders), len(info.Waiters))
@@ -93,30 +97,24 @@ func (e *env) wantPosition(held *driver.HeldError, position int) {
 
 func extendAnswersEach(e *env) {
 	a, b := e.open(), e.open()
+	lapsing := a.grant(driver.Request{Key: "lapsed", Owner: "a", TTL: e.unit})
+	lapsingSince := time.Now()
 	many := make([]driver.Lease, 100)
 	for i := range many {
 		many[i] = a.grant(driver.Request{Key: e.name("many"), Owner: "a"})
 	}
-	granted := time.Now()
-	ttl := e.unit
-	if !e.props.SessionLeases {
-		ttl *= 4 // several calls precede their first renewal
+	released := b.grant(driver.Request{Key: "released", Owner: "a"})
+	b.mustRelease(released)
+	if e.props.SessionLeases {
+		a.mustRelease(lapsing)
+	} else {
+		e.awaitExpiry(lapsingSince, lapsing.TTL)
 	}
+	asked, ttl := time.Now(), 3*e.unit
 	good1 := a.grant(driver.Request{Key: "good1", Owner: "a", TTL: ttl})
 	good2 := a.grant(driver.Request{Key: "good2", Owner: "a", TTL: ttl})
-	released := a.grant(driver.Request{Key: "released", Owner: "a"})
-	a.mustRelease(released)
 	foreign := b.grant(driver.Request{Key: "foreign", Owner: "b", TTL: ttl})
-	lapsing := a.grant(driver.Request{Key: "lapsed", Owner: "a", TTL: e.unit})
-	if !e.props.SessionLeases {
-		// All but the one that is to lapse are kept up meanwhile.
-		good1, good2, foreign = a.mustExtend(good1, 4*e.unit), a.mustExtend(good2, 4*e.unit), b.mustExtend(foreign, 4*e.unit)
-		granted = time.Now()
-		pass(expired(time.Now(), lapsing.TTL))
-	} else {
-		a.mustRelease(lapsing)
-	}
-	renewed := append([]driver.Lease{good1, good2}, many...)
+	granted := time.Now()
 
 	type entry struct {
 		what  string
@@ -142,7 +140,9 @@ func extendAnswersEach(e *env) {
 		batch[i].Lease = entry.lease
 		batch[i].Lease.TTL = e.long
 	}
-	a.extendAll(batch)
+	if !e.beforeExpiry(asked, ttl, func() { a.extendAll(batch) }) {
+		return
+	}
 	for i, entry := range entries {
 		if entry.lost {
 			e.wantLost(batch[i].Err, "the renewal of "+entry.what)
@@ -150,9 +150,12 @@ func extendAnswersEach(e *env) {
 			e.fatalf("the renewal of %s: %w", entry.what, batch[i].Err)
 		}
 	}
-	pass(expired(granted, 4*e.unit+e.unit/2))
-	for _, lease := range renewed {
+	e.awaitExpiry(granted, foreign.TTL)
+	for _, lease := range []driver.Lease{good1, good2} {
 		b.refuse(driver.Request{Key: lease.Key, Owner: "b"})
+		a.mustRelease(lease)
+	}
+	for _, lease := range many {
 		a.mustRelease(lease)
 	}
 	if !e.props.SessionLeases {
@@ -167,12 +170,14 @@ func extendAnswersEach(e *env) {
 func extendNeverShortens(e *env) {
 	a, b := e.open(), e.open()
 	lease := a.grant(driver.Request{Key: "k", Owner: "a"})
-	short := a.grant(driver.Request{Key: "short", Owner: "a", TTL: e.unit})
-	a.mustExtend(short, e.long)
 	asked := time.Now()
+	short := a.grant(driver.Request{Key: "short", Owner: "a", TTL: e.unit})
+	if !e.beforeExpiry(asked, e.unit, func() { a.mustExtend(short, e.long) }) {
+		return
+	}
 	a.mustExtend(lease, e.unit)
 	a.mustExtend(short, e.unit)
-	pass(expired(asked, e.unit))
+	e.awaitExpiry(time.Now(), e.unit)
 	b.refuse(driver.Request{Key: "k", Owner: "b"})
 	b.refuse(driver.Request{Key: "short", Owner: "b"})
 	a.mustRelease(lease)
@@ -185,7 +190,10 @@ func ttlIsKept(e *env) {
 		if e.props.SessionLeases {
 			return // that is the session's time
 		}
-		slack := max(ttl/100, 50*time.Millisecond)
+		slack := e.rounding()
+		if !e.exact() {
+			slack = max(slack, drift(ttl))
+		}
 		if most := ttl + slack; remaining > most {
 			e.fatalf("%s: %v remain of a TTL of %v", what, remaining, ttl)
 		}
@@ -193,7 +201,7 @@ func ttlIsKept(e *env) {
 			e.fatalf("%s: %v remain of a TTL of %v after %v", what, remaining, ttl, time.Since(since))
 		}
 	}
-	ttls := []time.Duration{max(2*time.Second, raisedUnit(e.t)), 90 * time.Second, 10 * time.Minute, 25 * time.Hour, 300 * 24 * time.Hour}
+	ttls := []time.Duration{2 * time.Second, 90 * time.Second, 10 * time.Minute, 25 * time.Hour, 300 * 24 * time.Hour}
 	for i, ttl := range ttls {
 		ttls[i] = max(ttl, e.props.MinTTL)
 	}
@@ -201,21 +209,23 @@ func ttlIsKept(e *env) {
 		req := driver.Request{Key: e.name("k"), Owner: "a", TTL: ttl}
 		since := time.Now()
 		lease := a.grant(req)
-		for _, what := range []string{"grant", "first renewal", "second renewal"} {
-			if what != "grant" {
-				since = time.Now()
-				lease = a.mustExtend(lease, ttl)
-			}
-			if info, ok := a.inspect(req.Key); ok && len(info.Holders) == 1 {
-				check(lease.TTL, info.Holders[0].Remaining, since, what)
-				if have := info.Holders[0].TTL; have != lease.TTL && !e.props.SessionLeases {
-					e.fatalf("%s: Inspect tells TTL %v, the lease %v", what, have, lease.TTL)
+		e.beforeExpiry(since, ttl, func() {
+			for _, what := range []string{"grant", "first renewal", "second renewal"} {
+				if what != "grant" {
+					since = time.Now()
+					lease = a.mustExtend(lease, ttl)
+				}
+				if info, ok := a.inspect(req.Key); ok && len(info.Holders) == 1 {
+					check(lease.TTL, info.Holders[0].Remaining, since, what)
+					if have := info.Holders[0].TTL; have != lease.TTL && !e.props.SessionLeases {
+						e.fatalf("%s: Inspect tells TTL %v, the lease %v", what, have, lease.TTL)
+					}
+				}
+				if held := b.refuse(driver.Request{Key: req.Key, Owner: "b"}); held.Remaining > 0 {
+					check(lease.TTL, held.Remaining, since, what)
 				}
 			}
-			if held := b.refuse(driver.Request{Key: req.Key, Owner: "b"}); held.Remaining > 0 {
-				check(lease.TTL, held.Remaining, since, what)
-			}
-		}
-		a.mustRelease(lease)
+			a.mustRelease(lease)
+		})
 	}
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 var resizeCases = []Case{
@@ -287,7 +288,7 @@ func lapsedWaiterAgrees(e *env) {
 	held := []driver.Lease{a.grant(permitFor("h1", 2)), a.grant(permitFor("h2", 2))}
 	b.enqueue(permitFor("w", 2))
 	// Its ticket lapses, and is still there.
-	pass(time.Now().Add(e.props.LivenessWindow))
+	time.Sleep(e.props.LivenessWindow)
 	lease, err := a.resize(permitFor("up", 3), 2)
 	if err != nil {
 		e.fatalf("limit 3 in the place of 2, with room: %w", err)
@@ -307,7 +308,8 @@ func resizeStorm(e *env) {
 	if !e.resizes() {
 		return
 	}
-	const workers, rounds = 12, 12
+	const workers = 12
+	rounds := longtest.Pick(4, 12)
 	clients := []*client{e.open(), e.open(), e.open()}
 	g := e.group()
 	for w := range workers {
@@ -371,7 +373,7 @@ func resizeUnderLoad(e *env) {
 		e.eventually("the one who resizes waits", func() bool { return e.history.queued("k") > before })
 	}
 	resize(3)
-	third := await(e, waiting[0], "the grant of a waiter that there is room for now")
+	third := awaitGrant(e, waiting[0], "the grant of a waiter that there is room for now")
 	_, err := others[0].try("k", old)
 	e.wantLimit(err, 2, 3)
 	resize(2)
@@ -386,10 +388,10 @@ func resizeUnderLoad(e *env) {
 	e.drop(first)
 	e.drop(second)
 	for _, ch := range waiting[1:] {
-		e.drop(await(e, ch, "the grant of a waiter with the old limit"))
+		e.drop(awaitGrant(e, ch, "the grant of a waiter with the old limit"))
 	}
 	for range 2 {
-		m.unlock(await(e, resized, "the grant of one who has resized"))
+		m.unlock(awaitGrant(e, resized, "the grant of one who has resized"))
 	}
 	g.wait()
 	e.free("k")

@@ -47,7 +47,7 @@ func readersEnterTogether(e *env, open func() locker) {
 	// None of them releases before all are in.
 	var inside []*grip
 	for _, ch := range waiting {
-		inside = append(inside, await(e, ch, "the grant of one of several readers in front of the queue"))
+		inside = append(inside, awaitGrant(e, ch, "the grant of one of several readers in front of the queue"))
 	}
 	if e.props.FairQueue {
 		e.denied(lockers[1], "k", want{shared: true})
@@ -62,8 +62,8 @@ func readersEnterTogether(e *env, open func() locker) {
 	for _, r := range inside {
 		e.drop(r)
 	}
-	e.drop(await(e, second, "the grant of the writer behind the readers"))
-	e.drop(await(e, late, "the grant of the last reader"))
+	e.drop(awaitGrant(e, second, "the grant of the writer behind the readers"))
+	e.drop(awaitGrant(e, late, "the grant of the last reader"))
 	g.wait()
 	e.drop(e.take(lockers[0], "k", want{}))
 }
@@ -79,14 +79,14 @@ func readerDoesNotPassAWaitingWriter(e *env, open func() locker) {
 	e.denied(c, "k", want{shared: true})
 	second := e.queue(g, c, "k", want{shared: true})
 	e.drop(reader)
-	w := await(e, writer, "the grant of the writer")
+	w := awaitGrant(e, writer, "the grant of the writer")
 	select {
 	case <-second:
 		e.fatalf("a reader entered beside the writer")
 	default:
 	}
 	e.drop(w)
-	e.drop(await(e, second, "the grant of the reader behind the writer"))
+	e.drop(awaitGrant(e, second, "the grant of the reader behind the writer"))
 	g.wait()
 }
 
@@ -104,7 +104,7 @@ func shorterReaderDoesNotShorten(e *env, open func() locker) {
 	if err := longer.extend(e.long); err != nil {
 		e.fatalf("the longer reader cannot renew: %w", err)
 	}
-	pass(expired(taken, shorter.ttl+e.unit/4))
+	e.awaitExpiry(taken, shorter.ttl)
 	e.denied(c, "k", want{})
 	e.drop(longer)
 	if !e.props.SessionLeases {
@@ -121,12 +121,17 @@ func permitsOfTheDeadComeBack(e *env, open func() locker) {
 	a, b, c, d := open(), open(), open(), open()
 	first := e.take(a, "k", want{limit: 2})
 	expiry := time.Now().Add(e.unit - drift(e.unit))
-	e.take(b, "k", want{limit: 2, ttl: e.unit})
+	dying := e.take(b, "k", want{limit: 2, ttl: e.unit})
+	granted := time.Now()
 	e.deniedUntil(expiry, c, "k", want{limit: 2})
 	b.die()
 	// One holder lives on and renews its own permit, not that of the other.
 	if err := first.extend(e.long); err != nil {
 		e.fatalf("one of two holders cannot renew: %w", err)
+	}
+	if !e.props.SessionLeases {
+		e.awaitExpiry(granted, dying.ttl)
+		e.drop(e.take(c, "k", want{limit: 2}))
 	}
 	third := e.obtain(c, "k", want{limit: 2})
 	e.denied(d, "k", want{limit: 2})
@@ -174,7 +179,7 @@ func limitsMustAgree(e *env, open func() locker) {
 	e.drop(second)
 	e.drop(third)
 	disagree(want{limit: 4}, 2)
-	e.drop(await(e, waiter, "the grant of the waiter"))
+	e.drop(awaitGrant(e, waiter, "the grant of the waiter"))
 	g.wait()
 	// Nobody uses the key any more, so the limit is open again.
 	e.drop(e.take(b, "k", want{limit: 4}))

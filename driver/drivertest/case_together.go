@@ -10,6 +10,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 var togetherCases = []Case{
@@ -145,7 +146,7 @@ func allOrNone(e *env) {
 	}
 	// What has expired is free, and has a larger token the next time.
 	old := a.grantAll(forAll("old", keys, e.unit)...)
-	pass(expired(time.Now(), old[0].TTL))
+	e.awaitExpiry(time.Now(), old[0].TTL)
 	leases = b.grantAll(forAll("new", keys, 0)...)
 	for i, l := range leases {
 		if l.Token <= old[i].Token {
@@ -180,11 +181,13 @@ func allWaitTheirTurn(e *env) {
 		b.mustRelease(lease)
 		if e.props.FairQueue && !e.props.SessionLeases {
 			// After an expiry with a live waiter, too.
+			asked := time.Now()
 			short := a.grant(driver.Request{Key: key, Owner: "short", TTL: e.unit})
 			granted := time.Now()
-			asked := time.Now()
-			b.enqueue(waiting)
-			pass(expired(granted, short.TTL))
+			if !e.beforeExpiry(asked, e.unit, func() { b.enqueue(waiting) }) {
+				return
+			}
+			e.awaitExpiry(granted, short.TTL)
 			held := a.refuseAllOrLate(asked, key, forAll(e.name("a"), keys, 0)...)
 			if held {
 				b.mustRelease(b.wait(waiting))
@@ -202,7 +205,7 @@ func allWaitTheirTurn(e *env) {
 // lapsed meanwhile: then it says so, and what was granted is given back.
 func (cl *client) refuseAllOrLate(asked time.Time, key string, reqs ...driver.Request) bool {
 	leases, err := cl.acquireAll(reqs...)
-	life := cl.env.props.LivenessWindow / 4 * 3
+	life := cl.env.ticketLife()
 	if err == nil && life > 0 && time.Since(asked) > life-drift(life) {
 		for _, l := range leases {
 			cl.mustRelease(l)
@@ -221,17 +224,22 @@ func allIsRepeatable(e *env) {
 		return
 	}
 	a, b := e.open(), e.open()
-	reqs := forAll("a", keys, 4*e.unit)
-	leases := a.grantAll(reqs...)
+	asked, ttl := time.Now(), 2*e.unit
+	leases := a.grantAll(forAll("a", keys, ttl)...)
+	granted := time.Now()
 	again := forAll("a", keys, 0)
-	for range 2 {
+	repeat := func() {
 		for i, l := range a.grantAll(again...) {
 			if l.Token != leases[i].Token {
-				e.fatalf("asked for again, %q has token %d, and had %d", l.Key, l.Token, leases[i].Token)
+				e.fatalf("a repeated AcquireAll returned token %d for %q, want %d", l.Token, l.Key, leases[i].Token)
 			}
 		}
 	}
-	pass(expired(time.Now(), leases[0].TTL))
+	if !e.beforeExpiry(asked, ttl, repeat) {
+		return
+	}
+	repeat()
+	e.awaitExpiry(granted, leases[0].TTL)
 	for _, key := range keys {
 		b.refuse(driver.Request{Key: key, Owner: "b"})
 	}
@@ -263,7 +271,8 @@ func allStorm(e *env) {
 	if keys == nil {
 		return
 	}
-	const workers, rounds = 8, 20
+	const workers = 8
+	rounds := longtest.Pick(8, 20)
 	clients := []*client{e.open(), e.open(), e.open()}
 	wins := make([]int, workers)
 	g := e.group()
@@ -379,7 +388,9 @@ func unansweredStepLeavesNothing(e *env) {
 	}
 	for _, kind := range []FaultKind{Refuse, Fail, Swallow, Hang, HangAfter} {
 		fault := m.faults.Inject(Fault{Kind: kind, Op: OpAcquireAll})
+		asked := time.Now()
 		l, err := dlm.AcquireMulti(e.within(e.unit/2), direct, keys, e.long)
+		e.wantElapsed(asked, e.unit/2, "AcquireMulti with a timeout")
 		if !errors.Is(err, context.DeadlineExceeded) {
 			e.fatalf("AcquireMulti that was never answered: %v, %v, want context.DeadlineExceeded", l, err)
 		}
@@ -397,6 +408,6 @@ func unansweredStepLeavesNothing(e *env) {
 	await(e, lost.Hit(), "a withdrawal")
 	fault.Remove()
 	for _, key := range keys {
-		e.free(key)
+		e.freeAfterRetry(key)
 	}
 }

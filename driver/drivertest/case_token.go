@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 var tokenCases = slices.Concat(
@@ -27,7 +28,7 @@ var tokenCases = slices.Concat(
 func tokensRise(e *env, open func() locker) {
 	lockers := []locker{open(), open()}
 	var last int64
-	for i := range 100 {
+	for i := range longtest.Pick(20, 100) {
 		l := e.take(lockers[i%2], "k", want{})
 		if l.token <= last {
 			e.fatalf("grant %d has token %d, the one before had %d", i+1, l.token, last)

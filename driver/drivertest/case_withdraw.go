@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 var withdrawCases = slices.Concat(
@@ -198,7 +199,7 @@ func callsEndWithTheirContexts(e *env) {
 	}
 	// With contexts that end at any moment of the call, or before it.
 	for what, call := range calls {
-		for i := range 20 {
+		for i := 0; i < 20; i += longtest.Pick(2, 1) {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Duration(i*i)*5*time.Microsecond)
 			err := call(ctx)
 			cancel()

@@ -32,21 +32,20 @@ func (cl *client) acquire(req driver.Request) (driver.Lease, error) {
 	return cl.backend.Acquire(ctx, req)
 }
 
-const (
-	// slowCall is how long a call takes at least that fails because the machine
-	// is busy, and slowCalls is how often that is borne in a row.
-	slowCall  = 100 * time.Millisecond
-	slowCalls = 4
-)
+// maxSends is how often insist sends a request.
+const maxSends = 4
 
-// insist makes a call until it has an answer: where a store takes too long,
-// backends give up without knowing the outcome, and package dlm asks again. It says
-// whether there was a call without an answer.
-func insist(call func() error) (doubtful bool, err error) {
-	for range slowCalls {
+// insist repeats a request that the backend gave up on after a timeout of its own,
+// as the contract allows and as package dlm does. It does not repeat a request that
+// was answered, failed quickly or hung, or any request in virtual time. It reports
+// whether an earlier attempt may have taken effect.
+func (cl *client) insist(call func() error) (doubtful bool, err error) {
+	const shortestTimeout = 100 * time.Millisecond
+	for sends := 1; ; sends++ {
 		start := time.Now()
 		err = call()
-		if err == nil || time.Since(start) < slowCall {
+		took := time.Since(start)
+		if err == nil || cl.env.h.virtual || took < shortestTimeout || took >= cl.env.patience || sends == maxSends {
 			return doubtful, err
 		}
 		for _, answer := range []error{driver.ErrHeld, driver.ErrLost, driver.ErrInvalid, driver.ErrClosed, driver.ErrDeadlock} {
@@ -54,14 +53,14 @@ func insist(call func() error) (doubtful bool, err error) {
 				return doubtful, err
 			}
 		}
+		cl.env.t.Logf("repeating a request that failed after %v: %v", took, err)
 		doubtful = doubtful || !errors.Is(err, driver.ErrNotApplied)
 	}
-	return doubtful, err
 }
 
 // acquireSurely is acquire with an answer.
 func (cl *client) acquireSurely(req driver.Request) (lease driver.Lease, err error) {
-	_, err = insist(func() error {
+	_, err = cl.insist(func() error {
 		lease, err = cl.acquire(req)
 		return err
 	})
@@ -98,32 +97,28 @@ func (cl *client) enqueue(req driver.Request) *driver.HeldError {
 	return cl.refuse(req)
 }
 
-// wait repeats a request until it is granted, as often as a live waiter must
-// to keep its ticket.
+// wait polls with a request until it is granted.
 func (cl *client) wait(req driver.Request) driver.Lease {
-	lease, ok := cl.waitFor(req, cl.env.patience)
-	if !ok {
-		cl.env.fatalf("%q was not granted to %q within %v", req.Key, req.Owner, cl.env.patience)
-	}
-	return lease
+	return cl.waitUntil(time.Now().Add(cl.env.patience), req)
 }
 
-// waitFor is wait for a limited time.
-func (cl *client) waitFor(req driver.Request, limit time.Duration) (driver.Lease, bool) {
+// waitUntil is wait for a key that is due at the given time: a request that is sent
+// from then on must be granted.
+func (cl *client) waitUntil(due time.Time, req driver.Request) driver.Lease {
 	req.Enqueue = true
-	start := time.Now()
 	for pause := time.Millisecond; ; {
+		sent := time.Now()
 		lease, err := cl.acquireSurely(req)
 		if err == nil {
-			return lease, true
+			return lease
 		}
 		if !errors.Is(err, driver.ErrHeld) {
-			cl.env.fatalf("%q could not wait for %q: %w", req.Owner, req.Key, err)
+			cl.env.fatalf("Acquire of %q by the waiter %q: %w", req.Key, req.Owner, err)
 		}
-		if time.Since(start) > limit || cl.env.ctx.Err() != nil {
-			return lease, false
+		if !sent.Before(due) || cl.env.ctx.Err() != nil {
+			cl.env.fatalf("%q is still refused to the waiter %q when it should have been granted: %w", req.Key, req.Owner, err)
 		}
-		time.Sleep(pause)
+		time.Sleep(min(pause, time.Until(due)))
 		pause = cl.nextPause(pause, err)
 	}
 }
@@ -158,7 +153,7 @@ func (cl *client) extendAll(batch []driver.Renewal) {
 
 func (cl *client) mustExtend(lease driver.Lease, ttl time.Duration) driver.Lease {
 	var renewed driver.Lease
-	_, err := insist(func() (err error) {
+	_, err := cl.insist(func() (err error) {
 		renewed, err = cl.extend(lease, ttl)
 		return err
 	})
@@ -180,7 +175,7 @@ func (cl *client) downgrade(lease driver.Lease) error {
 }
 
 func (cl *client) mustDowngrade(lease driver.Lease) {
-	if _, err := insist(func() error { return cl.downgrade(lease) }); err != nil {
+	if _, err := cl.insist(func() error { return cl.downgrade(lease) }); err != nil {
 		cl.env.fatalf("%q was not downgraded for %q: %w", lease.Key, lease.Owner, err)
 	}
 }
@@ -196,7 +191,7 @@ func (cl *client) resize(req driver.Request, from int) (lease driver.Lease, err 
 	if req.TTL == 0 {
 		req.TTL = cl.env.long
 	}
-	_, err = insist(func() error {
+	_, err = cl.insist(func() error {
 		ctx, cancel := context.WithTimeout(context.Background(), cl.env.patience)
 		defer cancel()
 		lease, err = r.Resize(ctx, req, from)
@@ -218,7 +213,7 @@ func (cl *client) acquireAll(reqs ...driver.Request) ([]driver.Lease, error) {
 		}
 	}
 	var leases []driver.Lease
-	_, err := insist(func() (err error) {
+	_, err := cl.insist(func() (err error) {
 		ctx, cancel := context.WithTimeout(context.Background(), cl.env.patience)
 		defer cancel()
 		leases, err = m.AcquireAll(ctx, reqs)
@@ -258,7 +253,7 @@ func (cl *client) release(lease driver.Lease) error {
 }
 
 func (cl *client) mustRelease(lease driver.Lease) {
-	doubtful, err := insist(func() error { return cl.release(lease) })
+	doubtful, err := cl.insist(func() error { return cl.release(lease) })
 	if doubtful && errors.Is(err, driver.ErrLost) {
 		return // the call without an answer has released it
 	}
@@ -269,7 +264,7 @@ func (cl *client) mustRelease(lease driver.Lease) {
 
 // withdraw gives up whatever the owner has on the key.
 func (cl *client) withdraw(key, owner string) {
-	if _, err := insist(func() error { return cl.release(driver.Lease{Key: key, Owner: owner}) }); err != nil {
+	if _, err := cl.insist(func() error { return cl.release(driver.Lease{Key: key, Owner: owner}) }); err != nil {
 		cl.env.fatalf("%q could not withdraw from %q: %w", owner, key, err)
 	}
 }
@@ -286,12 +281,6 @@ func (cl *client) die() {
 	cl.recorder.sessionEnds()
 	e.h.Kill(e.t, cl.inner)
 	cl.killed = true
-}
-
-// expired returns the moment at which the store must have ended a grant that
-// was asked for before start, if its owner is dead.
-func expired(granted time.Time, ttl time.Duration) time.Time {
-	return granted.Add(ttl + ttl/20 + 2*time.Millisecond)
 }
 
 // wantLost checks that an error reports a loss, with one of the reasons.
@@ -395,8 +384,8 @@ func watch[T any](ctx context.Context, e *env, what string, call func() (T, erro
 	go func() {
 		start := time.Now()
 		result, err := call()
-		if what != "Listen" {
-			e.observeCall(start)
+		if what != "Listen" && !e.frozen.Load() && time.Since(start) > 0 {
+			e.hasLatency.Store(true)
 		}
 		done <- answer{result, err}
 	}()
@@ -405,7 +394,7 @@ func watch[T any](ctx context.Context, e *env, what string, call func() (T, erro
 		return a.result, a.err
 	case <-ctx.Done():
 	}
-	if a, ok := awaitFor(done, soon); ok {
+	if a, ok := awaitFor(done, min(e.limit(0), cancelTimeout)); ok {
 		return a.result, a.err
 	}
 	err := fmt.Errorf("%s: %w", what, errStuck)

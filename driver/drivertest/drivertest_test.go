@@ -2,8 +2,11 @@ package drivertest
 
 import (
 	"context"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
@@ -75,17 +78,50 @@ func TestSoundBackends(t *testing.T) {
 			continue
 		}
 		t.Run(s.name, func(t *testing.T) {
-			RunSynctest(t, func(t *testing.T) *Harness { return overMemory(t, s.wrap) })
+			runInBubbles(t, Cases(), func(t *testing.T) *Harness { return overMemory(t, s.wrap) })
 		})
 	}
 }
 
+// only returns the cases with the given names.
+func only(names ...string) []Case {
+	return slices.DeleteFunc(Cases(), func(c Case) bool { return !slices.Contains(names, c.Name) })
+}
+
+// The wrappers that TestBrokenBackends breaks must pass when they are not broken.
 func TestSoundSearch(t *testing.T) {
-	RunSynctest(t, func(t *testing.T) *Harness { return overMemory(t, search{}.wrapper()) })
+	runInBubbles(t, deadlockCases, func(t *testing.T) *Harness { return overMemory(t, search{}.wrapper()) })
+}
+
+// The rules for real time must accept a correct store, however slow some of its calls are.
+func TestSlowCallsPassInRealTime(t *testing.T) {
+	for _, c := range Cases() {
+		if c.managerOnly() || c.saturates() {
+			continue
+		}
+		t.Run(c.Name, func(t *testing.T) {
+			t.Parallel()
+			for slowCall := range longtest.Pick[int32](4, 20) {
+				synctest.Test(t, func(t *testing.T) {
+					var calls atomic.Int32
+					h := overMemory(t, func(b driver.Backend) driver.Backend {
+						return Intercept(b, Hooks{Acquire: func(ctx context.Context, req driver.Request) (driver.Lease, error) {
+							lease, err := b.Acquire(ctx, req)
+							if calls.Add(1) == slowCall+1 {
+								awaitFor(ctx.Done(), window/2)
+							}
+							return lease, err
+						}})
+					})
+					report(t, c, c.check(t, h))
+				})
+			}
+		})
+	}
 }
 
 func TestSoundFreezing(t *testing.T) {
-	RunSynctest(t, func(t *testing.T) *Harness {
+	runInBubbles(t, only("Backend/CallsEndWithTheirContexts"), func(t *testing.T) *Harness {
 		wrap, freeze := freezing(false)
 		h := overMemory(t, wrap)
 		h.Freeze = freeze

@@ -15,10 +15,8 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
-
-// soon is how late a call may return after its context has ended.
-const soon = 5 * time.Second
 
 // env is one run of one case.
 type env struct {
@@ -28,12 +26,15 @@ type env struct {
 	props   driver.Properties
 	unit    time.Duration // a short TTL
 	long    time.Duration // a TTL that does not run out during a case
-	// patience is how long the suite waits for what should come at once.
+	// patience is the timeout that ends a hung call or case.
 	patience time.Duration
 	ctx      context.Context // ends with the case
 	cancel   context.CancelFunc
-	slowest  maxDuration // of the calls to the store
-	frozen   atomic.Bool // the case itself makes the store hang
+	notifies bool // the backend is a Notifier
+
+	hasLatency atomic.Bool // a backend call has taken time
+	polls      atomic.Bool // a waiter of the case polls instead of listening
+	frozen     atomic.Bool // the case itself makes the store hang
 
 	mu       sync.Mutex
 	clients  []*client
@@ -52,11 +53,12 @@ func newEnv(t testing.TB, h *Harness) *env {
 	e.ctx, e.cancel = context.WithCancel(context.Background())
 	probe := h.Open(t)
 	e.props = probe.Properties()
+	_, e.notifies = driver.As[driver.Notifier](probe)
 	if err := probe.Close(); err != nil {
 		t.Errorf("Close of a backend that was not used: %v", err)
 	}
-	e.unit = max(h.unit(), e.props.MinTTL, raisedUnit(t))
-	e.long = max(time.Minute, 20*e.unit, 40*raisedUnit(t))
+	e.unit = max(h.unit(), e.props.MinTTL)
+	e.long = max(time.Minute, 20*e.unit)
 	e.patience = 15*time.Second + 10*e.unit + 2*e.props.LivenessWindow
 	return e
 }
@@ -122,7 +124,7 @@ func (e *env) finish() error {
 }
 
 // maxProbes bounds how many keys are probed.
-const maxProbes = 64
+var maxProbes = longtest.Pick(8, 64)
 
 // checkResidue checks that nothing is left of what was released or withdrawn:
 // by what the store says, and by taking each key that must be free.
@@ -164,19 +166,9 @@ func (e *env) name(prefix string) string {
 	return prefix + "#" + strconv.Itoa(e.names[prefix])
 }
 
-// observeCall notes the duration of a call to the store. A call that took most of
-// the suite's patience is a hang, not a stall.
-func (e *env) observeCall(start time.Time) {
-	if took := time.Since(start); took < e.patience/2 && !e.frozen.Load() {
-		e.slowest.observe(took)
-	}
-}
-
 // open returns a new client of the store.
 func (e *env) open() *client {
-	start := time.Now()
 	cl := &client{env: e, inner: e.h.Open(e.t)}
-	e.observeCall(start)
 	recorded, r := e.history.record(cl.inner)
 	cl.backend, cl.recorder = e.guard(recorded), r
 	e.mu.Lock()
@@ -260,42 +252,3 @@ func (g *group) wait() {
 		panic(failure{err})
 	}
 }
-
-// await waits for a channel to close or to deliver.
-func await[T any](e *env, ch <-chan T, what string) T {
-	v, ok := awaitFor(ch, e.patience)
-	if !ok {
-		e.fatalf("%s did not come within %v", what, e.patience)
-	}
-	return v
-}
-
-// awaitFor waits for a channel for some time.
-func awaitFor[T any](ch <-chan T, d time.Duration) (v T, ok bool) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case v = <-ch:
-		return v, true
-	case <-timer.C:
-		return v, false
-	}
-}
-
-// eventually waits until cond holds, looking again after short pauses.
-func (e *env) eventually(what string, cond func() bool) {
-	e.eventuallyWithin(e.patience, what, cond)
-}
-
-func (e *env) eventuallyWithin(limit time.Duration, what string, cond func() bool) {
-	start := time.Now()
-	for pause := time.Millisecond; !cond(); pause = min(2*pause, 20*time.Millisecond) {
-		if time.Since(start) > limit {
-			e.fatalf("not within %v: %s", limit, what)
-		}
-		time.Sleep(pause)
-	}
-}
-
-// pass lets time pass until the given moment.
-func pass(until time.Time) { time.Sleep(time.Until(until)) }

@@ -3,12 +3,15 @@ package drivertest
 import (
 	"errors"
 	"path"
+	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 // Harness gives the suite access to one store, which nothing else uses.
@@ -47,10 +50,8 @@ type Harness struct {
 	// can. It is for backends that are [driver.MultiAcquirer]s.
 	Together func(n int) []string
 
-	// exact says that time is not real, so that nothing comes late.
-	exact bool
-	// slowest is the longest call to the store, where a test depends on that.
-	slowest time.Duration
+	// virtual reports that the case runs in a synctest bubble.
+	virtual bool
 	// newManager takes the place of dlm.NewManager in tests of the suite.
 	newManager func(driver.Backend, *dlm.LockConfig) (manager, error)
 }
@@ -102,37 +103,67 @@ func (c Case) saturates() bool {
 	return false
 }
 
-// Run runs all cases, each as a subtest with a harness of its own. Those that
-// saturate the store run first, one at a time, so that they do not starve the
-// short leases of the others, which run in parallel.
+// managerOnly reports whether the case tests only the Manager. The backend behavior
+// that such a case relies on has a "Backend/" case of its own.
+func (c Case) managerOnly() bool {
+	switch name, ok := strings.CutPrefix(c.Name, "Manager/"); name {
+	case "RenewalKeepsTheLock", "LossComesAtTheDeadline", "StolenLockIsLost",
+		"CancelRacesRelease", "ManyGiveUpAtOnce", "DeadlockIsTold":
+		return false // these depend on how the store and the Manager work together
+	default:
+		return ok
+	}
+}
+
+// backendCases returns the cases that Run and RunSynctest run.
+func backendCases() []Case {
+	if longtest.Enabled {
+		return Cases()
+	}
+	return slices.DeleteFunc(Cases(), Case.managerOnly)
+}
+
+// Run tests a backend in real time. Each case is a subtest with its own harness, and
+// runs once. The cases check order and state, not speed.
 //
-// A case that fails while this process or the store is measured to stall is
-// repeated on a new harness with a longer unit, up to three times. Two holders at
-// once, or a token that does not rise, fail it immediately.
+// Run leaves out the cases that test only the [dlm.Manager]; see [RunManager]. The
+// build tag "long" adds them, and makes the load tests longer.
 //
-// The cases wait more than they work, so that -parallel 8 makes them faster on
-// a small machine.
+// The load tests run first, one at a time. The other cases run in parallel and
+// mostly wait, so -parallel 8 speeds them up even on a small machine.
 func Run(t *testing.T, open func(t *testing.T) *Harness) {
-	for _, c := range Cases() {
+	for _, c := range backendCases() {
 		t.Run(c.Name, func(t *testing.T) {
 			if !c.saturates() {
 				t.Parallel()
 			}
-			report(t, c, attempts(t, open, func(h *Harness) error { return c.check(t, h) }))
+			report(t, c, c.check(t, open(t)))
 		})
 	}
 }
 
-// RunSynctest runs all cases like Run, but each in a bubble of testing/synctest,
-// where waiting takes no time. It is for backends that do nothing but compute
-// and wait: no network, no files.
+// RunSynctest runs the same cases as [Run], each in a [testing/synctest] bubble. The
+// backend must not use the network or files.
+//
+// If the backend's calls take no virtual time, the cases also check timing exactly:
+// a lease ends when its TTL does, and a release notifies the next waiter at once.
 func RunSynctest(t *testing.T, open func(t *testing.T) *Harness) {
-	for _, c := range Cases() {
+	runInBubbles(t, backendCases(), open)
+}
+
+// RunManager runs the cases that test only the [dlm.Manager], in the same way as
+// [RunSynctest]. A backend does not need to run them.
+func RunManager(t *testing.T, open func(t *testing.T) *Harness) {
+	runInBubbles(t, slices.DeleteFunc(Cases(), func(c Case) bool { return !c.managerOnly() }), open)
+}
+
+func runInBubbles(t *testing.T, cases []Case, open func(t *testing.T) *Harness) {
+	for _, c := range cases {
 		t.Run(c.Name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				h := open(t)
-				h.exact = true
+				h.virtual = true
 				report(t, c, c.check(t, h))
 			})
 		})
@@ -150,9 +181,5 @@ func report(t *testing.T, c Case, err error) {
 func (c Case) check(t testing.TB, h *Harness) error {
 	e := newEnv(t, h)
 	err := e.protect(func() { c.run(e) })
-	err = errors.Join(err, e.finish())
-	if e.history.err() == nil { // a slow store does not excuse a safety violation
-		h.slowest = e.slowest.load()
-	}
-	return err
+	return errors.Join(err, e.finish())
 }

@@ -81,17 +81,6 @@ func (h *history) errorf(format string, args ...any) {
 	}
 }
 
-// violationf notes a safety violation. After a resize, the history infers the limit
-// from tickets, which a stall can expire; so it is then an ordinary problem.
-// h.mu is held.
-func (h *history) violationf(k *keyHistory, format string, args ...any) {
-	err := fmt.Errorf(format, args...)
-	if k.limits == nil {
-		err = fmt.Errorf("%w: %w", errUnsafe, err)
-	}
-	h.errorf("%w", err)
-}
-
 // err returns everything that went wrong.
 func (h *history) err() error {
 	h.mu.Lock()
@@ -196,9 +185,9 @@ func (h *history) seen(k *keyHistory, c *claim, lease driver.Lease, start time.T
 	case c.valid(now):
 		h.errorf("%s: token changed from %d to %d while the grant was valid", what, c.token, lease.Token)
 	case k.granted(lease.Token) != nil:
-		h.violationf(k, "%s: token %d was given before, to %q", what, lease.Token, k.granted(lease.Token).owner)
+		h.errorf("%s: token %d was given before, to %q", what, lease.Token, k.granted(lease.Token).owner)
 	case lease.Token <= c.floor:
-		h.violationf(k, "%s: token %d is not above %d, which was given before the request was made", what, lease.Token, c.floor)
+		h.errorf("%s: token %d is not above %d, which was given before the request was made", what, lease.Token, c.floor)
 	}
 	if k.plain && lease.Token < before {
 		h.errorf("%s: token %d is below %d, which was given before the call began", what, lease.Token, before)
@@ -231,13 +220,13 @@ func (h *history) beside(k *keyHistory, c *claim, what string) {
 			holders++
 		}
 		if other != c && (other.mode != c.mode || other.limit != c.limit && (!resized || other.limit == 1)) {
-			h.violationf(k, "%s: granted %v with limit %d beside a valid %v grant with limit %d of %q",
+			h.errorf("%s: granted %v with limit %d beside a valid %v grant with limit %d of %q",
 				what, c.mode, c.limit, other.mode, other.limit, other.owner)
 			return
 		}
 	}
 	if c.mode == driver.Exclusive && holders > limit {
-		h.violationf(k, "%s: granted with token %d while %d others have valid grants, limit %d", what, c.token, holders-1, limit)
+		h.errorf("%s: granted with token %d while %d others have valid grants, limit %d", what, c.token, holders-1, limit)
 	}
 }
 

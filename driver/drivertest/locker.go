@@ -40,8 +40,21 @@ func (m *managed) shut() {
 	})
 }
 
-// lock takes a key, waiting for it.
+// wantNoDelay returns a function that checks, in virtual time, that no time has
+// passed since. It checks nothing if a fault is injected.
+func (m *managed) wantNoDelay(what string) (check func()) {
+	start := time.Now()
+	m.faults.mu.Lock()
+	defer m.faults.mu.Unlock()
+	if len(m.faults.active) > 0 {
+		return func() {}
+	}
+	return func() { m.env.wantElapsed(start, 0, what) }
+}
+
+// lock acquires a key that must be free.
 func (m *managed) lock(key string, ttl time.Duration) *dlm.Lock {
+	defer m.wantNoDelay("AcquireLock")()
 	l, err := m.AcquireLock(m.env.within(m.env.patience), key, ttl)
 	if err != nil {
 		m.env.fatalf("AcquireLock of %q: %w", key, err)
@@ -51,6 +64,7 @@ func (m *managed) lock(key string, ttl time.Duration) *dlm.Lock {
 
 // unlock releases a lock.
 func (m *managed) unlock(l *dlm.Lock) {
+	defer m.wantNoDelay("ReleaseLock")()
 	if err := m.ReleaseLock(m.env.within(m.env.patience), l); err != nil {
 		m.env.fatalf("ReleaseLock of %q: %w", l.Key, err)
 	}
@@ -104,9 +118,12 @@ func bothOver(name, guarantee, why string, cfg func() *dlm.LockConfig, run func(
 	}
 }
 
+// retryInterval is the RetryInterval of the suite's managers.
+const retryInterval = 5 * time.Millisecond
+
 // quick is the configuration of managers that do not renew.
 func quick() *dlm.LockConfig {
-	return &dlm.LockConfig{AutoRenew: dlm.Off, RetryInterval: 5 * time.Millisecond, Label: "conformance"}
+	return &dlm.LockConfig{AutoRenew: dlm.Off, RetryInterval: retryInterval, Label: "conformance"}
 }
 
 func (e *env) openManaged() locker { return &managedLocker{e.manage(quick())} }
@@ -131,6 +148,7 @@ func (r *rawLocker) try(key string, w want) (*grip, error) {
 }
 
 func (r *rawLocker) wait(ctx context.Context, key string, w want) (*grip, error) {
+	r.env.polls.Store(true)
 	req := r.request(key, w)
 	req.Enqueue = true
 	for pause := time.Millisecond; ; {
@@ -172,12 +190,16 @@ func (m *managedLocker) acquire(ctx context.Context, key string, w want, noWait 
 	}
 	return &grip{
 		owner: l.Value, token: l.Token, ttl: l.TTL, lock: l,
-		release: func() error { return m.ReleaseLock(m.env.within(m.env.patience), l) },
-		extend:  func(ttl time.Duration) error { return m.ExtendLock(m.env.within(m.env.patience), l, ttl) },
+		release: func() error {
+			defer m.wantNoDelay("ReleaseLock")()
+			return m.ReleaseLock(m.env.within(m.env.patience), l)
+		},
+		extend: func(ttl time.Duration) error { return m.ExtendLock(m.env.within(m.env.patience), l, ttl) },
 	}, nil
 }
 
 func (m *managedLocker) try(key string, w want) (*grip, error) {
+	defer m.wantNoDelay("Acquire with NoWait")()
 	return m.acquire(m.env.within(m.env.patience), key, w, true)
 }
 

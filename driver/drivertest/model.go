@@ -323,29 +323,39 @@ func (m *model) settled(key string) bool {
 	return len(t) == 0 || !k.fits(t[0].mode, t[0].limit)
 }
 
-// doubt returns a moment after now until which stores may differ, because
-// something ends within the margin around now, or because a ticket has lapsed
-// and may or may not have lost its place. It returns 0 if there is no doubt.
-func (m *model) doubt(margin time.Duration) time.Duration {
+// doubt returns the time until which a real store may disagree with the model, or 0
+// if it must agree now. It may disagree from early before an expiry until late after
+// it, and while a lapsed ticket may still keep its position.
+func (m *model) doubt(early, late time.Duration) time.Duration {
 	var until time.Duration
-	near := func(end time.Duration) {
-		if end-margin < m.now && m.now <= end+margin {
-			until = max(until, end+margin+1)
+	span := func(from, to time.Duration) {
+		if from-early < m.now && m.now <= to+late {
+			until = max(until, to+late+1)
 		}
 	}
-	for key := range m.keys {
-		k := m.at(key)
+	for _, k := range m.keys { // not through at, which removes what has just expired
 		for _, g := range k.grants {
-			near(g.expires)
+			span(g.expires, g.expires)
 		}
 		for _, t := range k.queue {
-			near(t.expires)
-			if t.expires <= m.now {
-				until = max(until, t.expires+m.life+margin+1)
-			}
+			span(t.expires, t.expires+m.life)
 		}
 	}
 	return until
+}
+
+// nextExpiry returns when the next grant or ticket expires, or latest if that is earlier.
+func (m *model) nextExpiry(latest time.Duration) time.Duration {
+	for key := range m.keys {
+		k := m.at(key)
+		for _, g := range k.grants {
+			latest = min(latest, g.expires)
+		}
+		for _, t := range m.live(k) {
+			latest = min(latest, t.expires)
+		}
+	}
+	return latest
 }
 
 // end is when the last of all grants and tickets is over.

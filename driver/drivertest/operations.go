@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 // opBytes is how many bytes stand for one operation.
@@ -23,13 +24,13 @@ const opBytes = 3
 // Where the contract leaves a choice, the model leaves it too.
 func Operations(t *testing.T, seed uint64, open func(t *testing.T) *Harness) {
 	t.Helper()
-	const count = 400
+	count := longtest.Pick(200, 400)
 	rnd := rand.New(rand.NewPCG(seed, 0))
 	script := make([]byte, count*opBytes)
 	for i := range script {
 		script[i] = byte(rnd.Uint32())
 	}
-	if err := attempts(t, open, func(h *Harness) error { return operate(t, h, script) }); err != nil {
+	if err := operate(t, open(t), script); err != nil {
 		t.Errorf("seed %d: %v", seed, err)
 	}
 }
@@ -40,12 +41,15 @@ func operate(t testing.TB, h *Harness, script []byte) error {
 	o := newOperator(e)
 	err := e.protect(func() {
 		for len(script) >= opBytes {
-			o.step(script[0], script[1], script[2])
+			err := e.protect(func() { o.step(script[0], script[1], script[2]) })
+			if o.took(); o.overran {
+				o.reset()
+			} else if err != nil {
+				panic(failure{err})
+			}
 			script = script[opBytes:]
 		}
 	})
-	o.took()
-	h.slowest = o.slowest
 	if err != nil {
 		err = fmt.Errorf("%w\nafter:\n%s", err, strings.Join(o.log, "\n"))
 	}
@@ -61,6 +65,8 @@ type operator struct {
 	leases  map[string]known // what each owner knows of each key
 	steps   int              // how often time has passed
 	slowest time.Duration    // the longest call, by which the model's clock may be wrong
+	horizon time.Duration    // the first expiry that the current call could run into
+	overran bool             // a call ended after its horizon
 	log     []string
 }
 
@@ -79,7 +85,7 @@ const (
 
 func newOperator(e *env) *operator {
 	o := &operator{env: e, start: time.Now(), leases: make(map[string]known)}
-	life := e.props.LivenessWindow / 4 * 3
+	life := e.ticketLife()
 	if life == 0 {
 		life = 1000 * time.Hour // tickets of a living session do not lapse
 	}
@@ -90,32 +96,45 @@ func newOperator(e *env) *operator {
 	return o
 }
 
-// margin is the time around an expiry in which no operation starts.
-func (o *operator) margin() time.Duration { return max(opMargin, raisedUnit(o.t)/3) }
-
 // tick brings the model's clock up to date, after waiting until nothing is
 // about to end. Where time is exact there is no doubt.
 func (o *operator) tick() {
 	o.model.now = time.Since(o.start)
-	if o.h.exact {
+	if o.h.virtual {
 		return
 	}
 	for {
-		until := o.model.doubt(o.margin())
+		until := o.model.doubt(opMargin, opMargin+o.slowest)
 		if until == 0 {
+			o.horizon = o.model.nextExpiry(o.model.now + min(o.ttl(0), o.model.life))
 			return
 		}
-		pass(o.start.Add(until))
+		sleepUntil(o.start.Add(until))
 		o.model.now = time.Since(o.start)
 	}
 }
 
-// took notes for how long the store has been busy since the model's clock was brought up
-// to date. One that did not answer at all is not slow: that is a fault.
+// took records the duration of the calls since the last tick, and whether something
+// expired during them. A call that hung is a failure, not a slow call.
 func (o *operator) took() {
-	if busy := time.Since(o.start) - o.model.now; busy < o.patience {
+	now := time.Since(o.start)
+	if busy := now - o.model.now; busy < o.patience && !o.h.virtual {
 		o.slowest = max(o.slowest, busy)
+		o.overran = o.overran || now >= o.horizon-drift(o.ttl(0))
 	}
+}
+
+// reset empties the store and the model. It follows a call during which something
+// expired, because the model cannot tell which of the two came first.
+func (o *operator) reset() {
+	o.t.Logf("not checked: a grant or ticket may have expired during the call at %v", o.model.now)
+	for key := range o.model.keys {
+		for n := range opOwners {
+			o.clients[n%len(o.clients)].withdraw(key, fmt.Sprintf("o%d", n))
+		}
+	}
+	o.model, o.overran = newModel(o.model.life), false
+	clear(o.leases)
 }
 
 // step is one operation: what, by whom on which key, and a detail.
@@ -151,12 +170,11 @@ func (o *operator) step(what, who, detail byte) {
 		}
 	default:
 		o.pause(detail)
-		o.model.now = time.Since(o.start)
+		o.tick()
 	}
 	o.took()
 	o.tick()
 	o.compare(o.clients[0], key)
-	o.took()
 }
 
 // keyFor gives one of three keys: an exclusive one, one with readers, and one
@@ -197,12 +215,12 @@ func (o *operator) bySession() bool { return o.props.SessionLeases || o.props.Li
 func (o *operator) ttl(detail byte) time.Duration {
 	ttl := max(2*time.Second, 10*max(o.h.unit(), o.props.MinTTL), o.props.LivenessWindow)
 	switch {
-	case o.h.exact:
+	case o.h.virtual:
 		// Nothing ends at the very moment of an operation: operations come at
 		// whole milliseconds.
 		ttl = time.Duration(1+int(detail)*int(detail)/8)*time.Millisecond + time.Microsecond
 	case o.bySession():
-		ttl = o.long // a busy machine may take longer than the other one
+		ttl = time.Hour // the model's grants must not expire, as the store's do not
 	}
 	return ttl
 }
@@ -268,7 +286,7 @@ func (o *operator) acquire(cl *client, key, owner string, detail byte, from int)
 	case !refused:
 		o.fatalf("%v, want a HeldError", err)
 	default:
-		if o.props.FairQueue && (o.h.exact || settled && o.model.settled(key)) && held.Position != want.position {
+		if o.props.FairQueue && (o.h.virtual || settled && o.model.settled(key)) && held.Position != want.position {
 			o.fatalf("place %d, want %d", held.Position, want.position)
 		}
 		if held.Holder != "" && o.model.at(key).grant(held.Holder) == nil {
@@ -285,7 +303,7 @@ func (o *operator) reason(err error, key string) {
 	}
 	// Without a queue that all agree on, the store is one of several nodes, of which some
 	// may still know a holder that is gone, or not yet the new one.
-	if !o.h.exact && (!o.props.FairQueue || !o.model.settled(key)) {
+	if !o.h.virtual && (!o.props.FairQueue || !o.model.settled(key)) {
 		return
 	}
 	want := driver.ReasonGone
@@ -319,7 +337,7 @@ func (o *operator) acquireAll(who int, detail byte) {
 		k := o.model.at(req.Key)
 		// Who has been given the key without a word may still be waiting in the store, as this
 		// call need not serve queues.
-		unaware := k.grant(req.Owner) != nil && !k.grant(req.Owner).confirmed && !o.h.exact
+		unaware := k.grant(req.Owner) != nil && !k.grant(req.Owner).confirmed && !o.h.virtual
 		if unaware || k.ticket(req.Owner) != nil {
 			return // it waits, and is not asked for in this way
 		}
@@ -432,7 +450,7 @@ func (o *operator) withdraw(cl *client, key, owner string) {
 
 func (o *operator) force(cl *client, key, owner string, detail byte) {
 	f, ok := driver.As[driver.Forcer](cl.backend)
-	if !ok || !o.h.exact && !o.model.settled(key) {
+	if !ok || !o.h.virtual && !o.model.settled(key) {
 		return
 	}
 	var token int64
@@ -472,7 +490,7 @@ func (o *operator) reopen(n int) {
 
 // pause lets time pass.
 func (o *operator) pause(detail byte) {
-	if o.h.exact {
+	if o.h.virtual {
 		d := time.Duration(1+int(detail)*int(detail)/16) * time.Millisecond
 		time.Sleep(d)
 		o.note("%v pass", d)
@@ -484,7 +502,7 @@ func (o *operator) pause(detail byte) {
 	o.steps++
 	o.note("everything ends")
 	// In the store a grant may begin as late as the call for it ended.
-	pass(o.start.Add(o.model.end() + o.margin() + o.slowest + 1))
+	sleepUntil(o.start.Add(o.model.end() + opMargin + o.slowest + 1))
 }
 
 // compare checks what the store says of a key.
@@ -498,7 +516,7 @@ func (o *operator) compare(cl *client, key string) {
 	for _, g := range k.grants {
 		want = append(want, g.owner)
 	}
-	if o.h.exact {
+	if o.h.virtual {
 		want = append(want, "|")
 	}
 	for _, t := range o.model.live(k) {
@@ -506,11 +524,11 @@ func (o *operator) compare(cl *client, key string) {
 	}
 	for i, h := range info.Holders {
 		got = append(got, h.Owner)
-		if o.h.exact && i < len(k.grants) && h.Remaining != k.grants[i].expires-o.model.now {
+		if o.h.virtual && i < len(k.grants) && h.Remaining != k.grants[i].expires-o.model.now {
 			o.fatalf("%q has %v left on %q, want %v", h.Owner, h.Remaining, key, k.grants[i].expires-o.model.now)
 		}
 	}
-	if o.h.exact {
+	if o.h.virtual {
 		got = append(got, "|")
 	}
 	for _, w := range info.Waiters {
@@ -525,7 +543,7 @@ func (o *operator) compare(cl *client, key string) {
 	if !slices.Equal(want, got) {
 		o.fatalf("%q is held and waited for by %q, want %q", key, got, want)
 	}
-	if limit := o.model.limit(k, ""); o.h.exact && info.Limit != limit {
+	if limit := o.model.limit(k, ""); o.h.virtual && info.Limit != limit {
 		o.fatalf("%q is in use with limit %d, want %d", key, info.Limit, limit)
 	}
 }

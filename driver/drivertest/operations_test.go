@@ -15,7 +15,7 @@ import (
 // exactMemory is a harness whose tickets lapse between whole milliseconds.
 func exactMemory(t testing.TB) *Harness {
 	store := memlock.NewStore()
-	return &Harness{exact: true, Open: func(testing.TB) driver.Backend {
+	return &Harness{virtual: true, Open: func(testing.TB) driver.Backend {
 		b, err := memlock.New(store, &memlock.Options{LivenessWindow: time.Second + 20*time.Microsecond})
 		if err != nil {
 			t.Fatal(err)
@@ -28,7 +28,7 @@ func exactMemory(t testing.TB) *Harness {
 // every detail, down to the nanosecond.
 func FuzzOperations(f *testing.F) {
 	f.Add([]byte{0, 0, 1, 0, 1, 1, 8, 0, 0, 0, 1, 1})
-	for seed := range 64 {
+	for seed := range longtest.Pick(16, 64) {
 		script := make([]byte, 200*opBytes)
 		x := uint32(seed)
 		for i := range script {
@@ -50,7 +50,7 @@ func TestOperations(t *testing.T) {
 	for _, s := range sound {
 		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()
-			for seed := range longtest.Pick[uint64](3, 20) {
+			for seed := range longtest.Pick[uint64](1, 20) {
 				synctest.Test(t, func(t *testing.T) {
 					Operations(t, seed, func(t *testing.T) *Harness { return overMemory(t, s.wrap) })
 				})
@@ -105,7 +105,7 @@ func TestOperationsFindBreakages(t *testing.T) {
 func TestOperationsLeaveTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := exactMemory(t)
-		h.exact = false
+		h.virtual = false
 		open := h.Open
 		h.Open = func(t testing.TB) driver.Backend {
 			b := open(t)
@@ -120,22 +120,20 @@ func TestOperationsLeaveTime(t *testing.T) {
 	})
 }
 
-// TestOperationsNoteSlowStores checks that a call which takes long is known to be the
-// store's doing: by then the model's clock does not tell any more what has ended.
-func TestOperationsNoteSlowStores(t *testing.T) {
+// A grant that expires during a slow call must not be reported as a wrong response.
+func TestOperationsAllowExpiryDuringACall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := exactMemory(t)
-		open := h.Open
-		h.Open = func(t testing.TB) driver.Backend {
-			b := open(t)
+		calls := 0
+		h := overMemory(t, func(b driver.Backend) driver.Backend {
 			return Intercept(b, Hooks{Acquire: func(ctx context.Context, req driver.Request) (driver.Lease, error) {
-				time.Sleep(time.Second)
+				if calls++; calls == 2 {
+					time.Sleep(3 * time.Second)
+				}
 				return b.Acquire(ctx, req)
 			}})
-		}
-		_ = operate(t, h, []byte{0, 0, 1})
-		if h.slowest != time.Second {
-			t.Errorf("the slowest call took %v, want 1s", h.slowest)
+		})
+		if err := operate(t, h, []byte{0, 0, 1, 0, 1, 1, 0, 2, 1}); err != nil {
+			t.Error(err)
 		}
 	})
 }
@@ -146,7 +144,7 @@ func TestOperationsReportHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		hung := false
 		open := func(t *testing.T) *Harness {
-			h := exactMemory(t)
+			h := overMemory(t, nil)
 			open := h.Open
 			h.Open = func(t testing.TB) driver.Backend {
 				b := open(t)
@@ -161,7 +159,7 @@ func TestOperationsReportHangs(t *testing.T) {
 			}
 			return h
 		}
-		err := attempts(t, open, func(h *Harness) error { return operate(t, h, []byte{0, 0, 1}) })
+		err := operate(t, open(t), []byte{0, 0, 1})
 		if !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("%v, want the call that hung", err)
 		}

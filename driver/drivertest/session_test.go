@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 // sessions makes backends whose grants and tickets last as long as a session
@@ -169,11 +170,11 @@ func (c *session) release(ctx context.Context, lease driver.Lease) error {
 }
 
 func TestSoundSessions(t *testing.T) {
-	RunSynctest(t, overSessions)
+	runInBubbles(t, Cases(), overSessions)
 }
 
 func TestOperationsOnSessions(t *testing.T) {
-	for seed := range uint64(10) {
+	for seed := range longtest.Pick[uint64](2, 10) {
 		synctest.Test(t, func(t *testing.T) { Operations(t, seed, overSessions) })
 	}
 }

@@ -6,16 +6,11 @@ import (
 	"time"
 )
 
-// LivenessWindow returns the window for the backends of a harness that is opened
-// for tb. Cases that wait for a ticket to lapse get short, as do tests outside
-// [Run] and the pattern suite. All others get five times as much, so that a busy
-// machine does not cost their waiters a ticket. A test that is repeated after a
-// stall may get more.
+// LivenessWindow returns the liveness window to use in a harness for tb. It returns
+// short for the cases that wait for a ticket to lapse, and for tests outside [Run]
+// and package patterntest. The other cases get five times as much, because their
+// waiters do not refresh their tickets.
 func LivenessWindow(tb testing.TB, short time.Duration) time.Duration {
-	return max(baseWindow(tb, short), 3*raisedUnit(tb))
-}
-
-func baseWindow(tb testing.TB, short time.Duration) time.Duration {
 	dir, name := path.Split(tb.Name())
 	switch path.Base(dir) {
 	case "Backend", "Manager", "First", "Semaphore", "ReadWriteLock", "MultiLock", "LeaderElection", "Once":
