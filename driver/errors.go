@@ -7,43 +7,40 @@ import (
 	"time"
 )
 
-// The sentinels of dlm. Package dlm re-exports them, so that one value is
-// matched everywhere with [errors.Is]. What a backend refuses on principle
-// matches [errors.ErrUnsupported] instead.
+// Package dlm re-exports these errors. Test for them with [errors.Is]. An operation
+// that a backend does not support matches [errors.ErrUnsupported] instead.
 var (
-	// ErrHeld says that the key is taken, or that others wait for it.
-	// Acquire returns it inside a [*HeldError].
+	// ErrHeld means that the key is held, or that others wait for it. Acquire wraps it
+	// in a [*HeldError].
 	ErrHeld = errors.New("dlm: held by another owner")
 
-	// ErrLost says that a grant is no longer the caller's, though the caller
-	// did not give it up: it expired, was taken, was removed, or its session
-	// ended. Extend and Release return it inside a [*LostError].
+	// ErrLost means that a grant ended without the caller releasing it: it expired, was
+	// removed, or lost its session. Extend and Release wrap it in a [*LostError].
 	ErrLost = errors.New("dlm: lock lost")
 
-	// ErrReleased says that the caller itself has released this lock.
-	// Only package dlm returns it.
+	// ErrReleased means that the caller has released the lock. Only package dlm returns
+	// it.
 	ErrReleased = errors.New("dlm: lock released")
 
-	// ErrIndeterminate says that no answer came and that the outcome is
-	// unknown: the request may or may not have taken effect. Only package dlm
-	// returns it; a backend returns the plain failure.
+	// ErrIndeterminate means that the store did not respond, so the request may or may
+	// not have taken effect. Only package dlm returns it; a backend returns the
+	// underlying error.
 	ErrIndeterminate = errors.New("dlm: outcome unknown")
 
-	// ErrClosed says that the manager or the backend has been closed.
+	// ErrClosed means that the manager or the backend has been closed.
 	ErrClosed = errors.New("dlm: closed")
 
-	// ErrNotApplied says that a request failed and certainly had no effect on
-	// the store. A backend that is not certain must not return it.
+	// ErrNotApplied means that a request failed and had no effect on the store. A
+	// backend must return it only if that is certain.
 	ErrNotApplied = errors.New("dlm: request not applied")
 
-	// ErrInvalid says that an argument or an option is wrong, or that callers
-	// disagree on how a key is used. Repeating the call will not help, and the
-	// request had no effect. A [*RefusedError] also matches it, and can pass.
+	// ErrInvalid means that an argument or option is wrong, or that callers disagree on
+	// how a key is used. The request had no effect. Retrying does not help, unless the
+	// error is a [*RefusedError].
 	ErrInvalid = errors.New("dlm: invalid argument")
 
-	// ErrDeadlock says that a request was refused because it would have waited in
-	// a circle, for a party that waits for its own. Nothing is left of it.
-	// Acquire returns it inside a [*DeadlockError].
+	// ErrDeadlock means that a request was refused because waiting would deadlock. It
+	// leaves no ticket. Acquire wraps it in a [*DeadlockError].
 	ErrDeadlock = errors.New("dlm: deadlock")
 )
 
@@ -71,29 +68,27 @@ func (e *RefusedError) Error() string { return ErrInvalid.Error() + ": " + e.Err
 // Unwrap returns [ErrInvalid] and the cause.
 func (e *RefusedError) Unwrap() []error { return []error{ErrInvalid, e.Err} }
 
-// HeldError is the answer of Acquire when the key could not be granted. It
-// matches [ErrHeld]. A refusal with Request.Enqueue set means that the ticket
-// is in the queue; without it, that nothing was left in the store.
+// HeldError is returned by Acquire when it cannot grant the key. It matches
+// [ErrHeld]. If the request had Enqueue set, the owner now has a ticket. Otherwise
+// the request left nothing in the store.
 type HeldError struct {
-	// Key is the key that could not be granted, where the call was about
-	// several: see [MultiAcquirer]. Acquire may leave it empty.
+	// Key is the key that was refused. [MultiAcquirer.AcquireAll] must set it; Acquire
+	// may leave it empty.
 	Key string
-	// Holder is the owner of one of the present grants, or empty when the key
-	// is free and only others wait for it. It may also be empty for one of
-	// several permits, where it takes longer to find out than to get one.
+	// Holder is the owner of one current grant. It is empty if the key has only waiters,
+	// and may be empty for a semaphore if it is costly to look up.
 	Holder string
 	// Token is that grant's token, or 0.
 	Token int64
-	// Remaining is how long from now the first of the present grants runs
-	// unless it is renewed. Zero or less means not known.
+	// Remaining is the time until the first current grant expires. Zero or less means
+	// unknown.
 	Remaining time.Duration
 	// Position is the caller's place in the queue, 1 being the head, or 0 if
 	// the caller is not in it or the backend has no queue. Where
 	// [Properties.FairQueue] is false it is a guess.
 	Position int
-	// Ticket tells the caller's ticket from any other that the same owner had
-	// before or gets later, for backends that send EventGrant; otherwise it may be
-	// 0. Tickets rise in the order of the queue.
+	// Ticket identifies the caller's ticket. Numbers rise in queue order, and an owner's
+	// next ticket gets a new one. It may be 0 if the backend never sends EventGrant.
 	Ticket int64
 	// Reason says why the key is refused although nobody is known to hold it, such
 	// as a pause after a failover. It is usually empty.
@@ -119,29 +114,27 @@ type LostReason string
 // The reasons for a loss. A backend returns ReasonGone, ReasonTaken or
 // ReasonSession; the others are found by package dlm.
 const (
-	// ReasonExpired: the deadline passed without a successful renewal.
+	// ReasonExpired means that the deadline passed without a successful renewal.
 	ReasonExpired LostReason = "expired"
-	// ReasonGone: the store has no such grant any more, and nobody else holds
-	// the key. It expired there, or somebody removed it.
+	// ReasonGone means that the grant expired in the store or was removed, and nobody
+	// else holds the key.
 	ReasonGone LostReason = "gone"
-	// ReasonTaken: somebody else holds the key.
+	// ReasonTaken means that another owner holds the key.
 	ReasonTaken LostReason = "taken"
-	// ReasonSession: the store ended the session that the grant belonged to.
+	// ReasonSession means that the store ended the grant's session.
 	ReasonSession LostReason = "session"
-	// ReasonMaxHold: the longest hold that the caller allowed is over.
+	// ReasonMaxHold means that the lock reached its maximum hold time.
 	ReasonMaxHold LostReason = "max-hold"
-	// ReasonClosed: the manager was closed while the lock was held.
+	// ReasonClosed means that the manager was closed while the lock was held.
 	ReasonClosed LostReason = "closed"
 )
 
-// LostError carries the reason of a loss. It matches [ErrLost] and whatever
-// its cause matches.
+// LostError reports a lost grant. It matches [ErrLost] and its Cause.
 type LostError struct {
 	Key    string
 	Token  int64
 	Reason LostReason
-	// Cause is what lay behind the loss, such as the last failed renewal, or
-	// nil.
+	// Cause is the underlying error, such as that of the last renewal, or nil.
 	Cause error
 }
 
@@ -161,11 +154,11 @@ func (e *LostError) Unwrap() []error {
 	return []error{ErrLost, e.Cause}
 }
 
-// LimitError says that a key is in use with another limit than the one asked
-// for. It matches [ErrInvalid]; the request had no effect.
+// LimitError reports that a key is in use with a different limit. It matches
+// [ErrInvalid], and the request had no effect.
 type LimitError struct {
 	Key string
-	// Want is the limit that the caller asked for, Have the one in force.
+	// Want is the requested limit, and Have the key's current one.
 	Want, Have int
 }
 
@@ -176,17 +169,17 @@ func (e *LimitError) Error() string {
 // Unwrap returns [ErrInvalid].
 func (e *LimitError) Unwrap() error { return ErrInvalid }
 
-// DeadlockError says who waits for whom. It matches [ErrDeadlock], and not
-// [ErrHeld], as it is no use to ask again at once: the caller gives back what it
-// holds, so that the others can go on, and begins anew.
+// DeadlockError reports a wait-for cycle. It matches [ErrDeadlock] but not [ErrHeld],
+// because retrying at once cannot succeed. The caller should release its locks and
+// start over.
 type DeadlockError struct {
-	// Circle are those who wait. The first is the request that was refused; each
-	// waits for a key that the party of the next one holds (or asks for exclusively,
-	// before one that would share it), and the last so for the first.
+	// Circle lists the requests in the cycle, starting with the refused one. Each waits
+	// for the party of the next, and the last for the party of the first. That party
+	// holds the key, or is a writer queued ahead of a reader.
 	Circle []DeadlockWait
 }
 
-// DeadlockWait is a request that waits.
+// DeadlockWait is one waiting request in a wait-for cycle.
 type DeadlockWait struct {
 	// Owner is the unique value of the acquisition.
 	Owner string

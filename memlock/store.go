@@ -9,7 +9,7 @@ import (
 	"github.com/go-dlm/dlm/internal/backend/memtable"
 )
 
-// Store is the memory that backends share. It is safe for concurrent use.
+// Store holds the locks of all backends created on it. It is safe for concurrent use.
 type Store struct {
 	epoch  time.Time
 	events events.Hub

@@ -9,9 +9,9 @@ import (
 	"github.com/go-dlm/dlm"
 )
 
-// Bench measures what nobody else wants: a lock on eight keys, in one step of the
-// store, if it has one, and one by one. It reports the time of the acquisition alone,
-// too.
+// Bench measures an uncontended lock on eight keys, acquired in one step (if the
+// store supports that) and key by key. It also reports the time of the acquisition
+// alone.
 func Bench(b *testing.B, cfg *Config) {
 	var keys []string
 	for i := range 8 {

@@ -271,7 +271,7 @@ func leadAfterLoss(s *stage) {
 	}
 }
 
-// LEAD11: leadAfterDeath checks that a leader is replaced that is not heard of any more.
+// leadAfterDeath checks that a leader that stops renewing is replaced.
 func leadAfterDeath(s *stage) {
 	dead := s.open(&dlm.LockConfig{AutoRenew: dlm.Off, Label: "dead"})
 	if !s.lapses(dead) {

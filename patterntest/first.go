@@ -14,7 +14,7 @@ var firstCases = []testCase{
 
 func firsts(t *testing.T, cfg *Config) { runCases(t, cfg, firstCases) }
 
-// ACQ8: who tries once, without waiting, gets what nobody has ever used.
+// triedOnce checks that a single attempt gets a key that was never used.
 func triedOnce(s *stage) {
 	c := s.open(nil)
 	props := c.Properties()

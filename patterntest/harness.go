@@ -30,8 +30,8 @@ func Over(harness func(tb testing.TB) *drivertest.Harness) *Config {
 	}}
 }
 
-// Memory is the configuration for stores in memory, each backend seen through a
-// wrapper if there is one.
+// Memory returns a Config that runs all cases on in-memory stores. If wrap is not
+// nil, it is applied to each backend.
 func Memory(opts *memlock.Options, wrap func(driver.Backend) driver.Backend) *Config {
 	cfg := Over(func(testing.TB) *drivertest.Harness {
 		store := memlock.NewStore()
@@ -50,7 +50,7 @@ func Memory(opts *memlock.Options, wrap func(driver.Backend) driver.Backend) *Co
 	return cfg
 }
 
-// Through is a configuration in which each manager is seen through a wrapper.
+// Through returns a Config that applies wrap to each manager, and runs all cases.
 func (c *Config) Through(wrap func(tb testing.TB, m dlm.OptionsManager) dlm.OptionsManager) *Config {
 	return &Config{Open: func(tb testing.TB) func(*dlm.LockConfig) dlm.OptionsManager {
 		newManager := c.Open(tb)

@@ -102,7 +102,7 @@ func multiHeldAsOne(s *stage) {
 	s.free(a, "a", "b", "c")
 }
 
-// RWM8: keys are taken in their order, whatever the caller's is, and all or none.
+// Keys are acquired in sorted order, and all or none.
 func multiAllOrNothing(s *stage) {
 	a, b := s.open(nil), s.open(nil)
 	held := s.take(tryKey(a, "b"))
@@ -146,8 +146,7 @@ func multiTryAllOrNothing(s *stage) {
 	s.free(a, "a", "b", "c")
 }
 
-// RWM8: callers that name keys in different orders all come through, beside those that
-// take one key.
+// Callers that list the same keys in different orders do not deadlock.
 func multiAnyOrder(s *stage) {
 	const workers, rounds = 3, 4
 	names := []string{"a", "b", "c", "d"}

@@ -1,6 +1,6 @@
-// Package patterntest is the suite that the patterns of package dlm (semaphores,
-// read-write locks, locks on several keys, elections, scheduled jobs) pass on every
-// backend.
+// Package patterntest tests the patterns of package dlm on a backend or a manager
+// wrapper: semaphores, read-write locks, multi-key locks, leader election and
+// scheduled jobs.
 package patterntest
 
 import (
@@ -11,11 +11,11 @@ import (
 	"github.com/go-dlm/dlm/internal/longtest"
 )
 
-// Config says what the suite runs on.
+// Config describes the store and the managers to test.
 type Config struct {
-	// Open makes an empty store, or an empty part of one, and returns what makes a
-	// manager over it with a client of its own, as another process would be. A nil
-	// configuration means the defaults. Managers are closed when the test ends.
+	// Open creates an empty store or namespace. It returns a function that creates
+	// managers on it, each with its own client. A nil LockConfig means the defaults.
+	// Open must arrange for the managers to be closed when tb ends.
 	Open func(tb testing.TB) (newManager func(cfg *dlm.LockConfig) dlm.OptionsManager)
 
 	overBackend bool // the subject is a backend, not the patterns or a wrapper

@@ -208,7 +208,7 @@ func deadReader(s *stage) {
 	s.free(c, "rw")
 }
 
-// RWM10: who reads may enter again at once, though a writer waits.
+// A reader can re-enter at once, even while a writer waits.
 func readAgainBesideAWriter(s *stage) {
 	a, b := s.open(nil), s.open(nil)
 	rw := s.readWrite(a)
@@ -225,7 +225,7 @@ func readAgainBesideAWriter(s *stage) {
 	s.free(a, "rw")
 }
 
-// RWM10: who reads cannot become a writer, and is told so at once; so are two who try.
+// A reader that asks for the write lock gets an UpgradeError at once.
 func upgradeIsRefused(s *stage) {
 	a, b := s.open(nil), s.open(nil)
 	rw := s.readWrite(a)

@@ -15,10 +15,9 @@ import (
 	"github.com/go-dlm/dlm/driver"
 )
 
-// Bench runs the benchmarks that all backends share. Those of single calls
-// also report their latency at the 50th and 99th percentile, and those of many
-// callers the lock operations in a second, where an acquire and a release are
-// two.
+// Bench runs the benchmarks that all backends share. Sequential benchmarks also
+// report the median and 99th percentile latency. Concurrent ones report lock
+// operations per second, counting an acquisition and its release as two.
 func Bench(b *testing.B, open func(b *testing.B) *Harness) {
 	for _, bench := range []struct {
 		name string

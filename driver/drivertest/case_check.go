@@ -8,7 +8,7 @@ import (
 )
 
 var checkCases = []Case{{
-	Name: "Backend/CheckTellsWhatToChange", Guarantee: "contract of Checker",
+	Name: "Backend/CheckTellsWhatToChange", Guarantee: "the contract of Checker",
 	Why: "a check that is silent, or that takes locks away, is worse than none",
 	run: checkTellsWhatToChange,
 }}

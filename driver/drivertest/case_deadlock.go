@@ -15,67 +15,67 @@ import (
 
 var deadlockCases = []Case{
 	{
-		Name: "Backend/CrossingIsRefused", Guarantee: "contract of DeadlockError, I4",
+		Name: "Backend/CrossingIsRefused", Guarantee: "the contract of DeadlockError, cleanup after a failed acquisition",
 		Why: "two who wait for each other's key would wait until a context ends, and everybody behind them",
 		run: crossingIsRefused,
 	},
 	{
-		Name: "Backend/CircleOfThreeIsRefused", Guarantee: "contract of DeadlockError",
+		Name: "Backend/CircleOfThreeIsRefused", Guarantee: "the contract of DeadlockError",
 		Why: "circles are seldom as short as two",
 		run: circleOfThreeIsRefused,
 	},
 	{
-		Name: "Backend/CircleThroughTheQueueIsRefused", Guarantee: "contract of DeadlockError, I6",
+		Name: "Backend/CircleThroughTheQueueIsRefused", Guarantee: "the contract of DeadlockError, queue order",
 		Why: "who is before us in the queue is waited for as much as who holds the key",
 		run: circleThroughTheQueueIsRefused,
 	},
 	{
-		Name: "Backend/CircleThroughSeveralKeysIsRefused", Guarantee: "contract of DeadlockError and MultiAcquirer",
+		Name: "Backend/CircleThroughSeveralKeysIsRefused", Guarantee: "the contract of DeadlockError and MultiAcquirer",
 		Why: "who took several keys in one step is waited for as much as who took one",
 		run: circleThroughSeveralKeysIsRefused,
 	},
 	{
-		Name: "Backend/OnlyTheYoungestIsRefused", Guarantee: "contract of DeadlockError",
+		Name: "Backend/OnlyTheYoungestIsRefused", Guarantee: "the contract of DeadlockError",
 		Why: "if everybody in a circle is refused, all give up what one would have got",
 		run: onlyTheYoungestIsRefused,
 	},
 	{
-		Name: "Backend/RefusalOfACircleWakes", Guarantee: "contract of DeadlockError and Notifier",
+		Name: "Backend/RefusalOfACircleWakes", Guarantee: "the contract of DeadlockError and Notifier",
 		Why: "who stood behind the one that was refused would go on waiting for a key that he may have",
 		run: refusalOfACircleWakes,
 	},
 	{
-		Name: "Backend/WaitWithoutACircle", Guarantee: "contract of DeadlockError",
+		Name: "Backend/WaitWithoutACircle", Guarantee: "the contract of DeadlockError",
 		Why: "work would be given up that only had to wait",
 		run: waitWithoutACircle,
 	},
 	{
-		Name: "Backend/ReadersDoNotWaitForReaders", Guarantee: "contract of DeadlockError, RWM6",
+		Name: "Backend/ReadersDoNotWaitForReaders", Guarantee: "the contract of DeadlockError, read-write locking",
 		Why: "readers enter together, so one that waits is not in the way of another",
 		run: readersDoNotWaitForReaders,
 	},
 	{
-		Name: "Backend/WhatIsOverMakesNoCircle", Guarantee: "contract of DeadlockError",
+		Name: "Backend/WhatIsOverMakesNoCircle", Guarantee: "the contract of DeadlockError",
 		Why: "a dead owner's grant ends by itself, and so does the wait for it",
 		run: whatIsOverMakesNoCircle,
 	},
 	{
-		Name: "Backend/PermitsMakeNoCircle", Guarantee: "contract of DeadlockError, SEM5",
+		Name: "Backend/PermitsMakeNoCircle", Guarantee: "the contract of DeadlockError, semaphore limits",
 		Why: "another holder may give a permit back",
 		run: permitsMakeNoCircle,
 	},
 	{
-		Name: "Backend/WithoutAPartyNoDeadlock", Guarantee: "contract of Request.Party",
+		Name: "Backend/WithoutAPartyNoDeadlock", Guarantee: "the contract of Request.Party",
 		Why: "acquisitions that have nothing to do with each other are no circle",
 		run: withoutAPartyNoDeadlock,
 	},
 	{
-		Name: "Backend/EveryCircleIsResolved", Guarantee: "contract of DeadlockError, I1, I4",
+		Name: "Backend/EveryCircleIsResolved", Guarantee: "the contract of DeadlockError, mutual exclusion, cleanup after a failed acquisition",
 		Why: "what two steps at the same time did not see of each other must be found later",
 		run: everyCircleIsResolved,
 	},
 	{
-		Name: "Manager/DeadlockIsTold", Guarantee: "contract of ErrDeadlock, I4",
+		Name: "Manager/DeadlockIsTold", Guarantee: "the contract of ErrDeadlock, cleanup after a failed acquisition",
 		Why: "the caller must learn that it is its turn to give way, and to whom",
 		run: deadlockIsTold,
 	},

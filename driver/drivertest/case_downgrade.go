@@ -13,37 +13,37 @@ import (
 
 var downgradeCases = []Case{
 	{
-		Name: "Backend/StepsAreThereAsPropertiesSay", Guarantee: "contract of Properties",
+		Name: "Backend/StepsAreThereAsPropertiesSay", Guarantee: "the contract of Properties",
 		Why: "users plan by the properties; package dlm does not use a step that they do not name",
 		run: stepsAreThereAsPropertiesSay,
 	},
 	{
-		Name: "Backend/DowngradeLetsReadersIn", Guarantee: "I1, I6, contract of Downgrader",
+		Name: "Backend/DowngradeLetsReadersIn", Guarantee: "mutual exclusion, queue order, the contract of Downgrader",
 		Why: "a writer that becomes a reader must not keep readers out, nor let a writer in, nor change the order of those who wait",
 		run: downgradeLetsReadersIn,
 	},
 	{
-		Name: "Backend/DowngradeWakesReaders", Guarantee: "contract of Downgrader and Notifier",
+		Name: "Backend/DowngradeWakesReaders", Guarantee: "the contract of Downgrader and Notifier",
 		Why: "a reader that is let in and not told of it comes late",
 		run: downgradeWakesReaders,
 	},
 	{
-		Name: "Backend/DowngradeIsOneGrant", Guarantee: "I2, contract of Downgrader",
+		Name: "Backend/DowngradeIsOneGrant", Guarantee: "rising tokens, the contract of Downgrader",
 		Why: "with another token or less time the holder would be taken for stale while it works",
 		run: downgradeIsOneGrant,
 	},
 	{
-		Name: "Backend/DowngradeActsOnItsOwn", Guarantee: "I5, contract of Downgrader",
+		Name: "Backend/DowngradeActsOnItsOwn", Guarantee: "ownership, the contract of Downgrader",
 		Why: "a downgrade that arrives late would let readers in beside another writer",
 		run: downgradeActsOnItsOwn,
 	},
 	{
-		Name: "Backend/DowngradeIsRepeatable", Guarantee: "contract of Downgrader",
+		Name: "Backend/DowngradeIsRepeatable", Guarantee: "the contract of Downgrader",
 		Why: "core repeats an unanswered downgrade, and requests can be delayed on their way",
 		run: downgradeIsRepeatable,
 	},
 	{
-		Name: "Backend/DowngradeStorm", Guarantee: "I1, I2",
+		Name: "Backend/DowngradeStorm", Guarantee: "mutual exclusion, rising tokens",
 		Why: "a gap of a microsecond is found by the thousandth caller",
 		run: downgradeStorm,
 	},
@@ -51,12 +51,12 @@ var downgradeCases = []Case{
 
 var managerDowngradeCases = []Case{
 	{
-		Name: "Manager/DowngradeHasNoGap", Guarantee: "I1, I6",
+		Name: "Manager/DowngradeHasNoGap", Guarantee: "mutual exclusion, queue order",
 		Why: "what was written could be overwritten before its writer has read it",
 		run: managerDowngradeHasNoGap,
 	},
 	{
-		Name: "Manager/UnansweredDowngrade", Guarantee: "I4, I5",
+		Name: "Manager/UnansweredDowngrade", Guarantee: "cleanup after a failed acquisition, ownership",
 		Why: "a writer whose downgrade got lost would go on writing beside readers, or keep them out for ever",
 		run: unansweredDowngrade,
 	},

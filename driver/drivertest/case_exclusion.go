@@ -12,13 +12,13 @@ import (
 )
 
 var exclusionCases = slices.Concat(
-	both("OneHolder", "I1",
+	both("OneHolder", "mutual exclusion",
 		"two holders at once are what a lock is there to prevent",
 		oneHolder),
-	both("ReadersXorWriter", "I1",
+	both("ReadersXorWriter", "mutual exclusion",
 		"a writer beside a reader, or beside another writer, corrupts what they share",
 		readersXorWriter),
-	both("Permits", "I1, SEM",
+	both("Permits", "mutual exclusion, semaphore limits",
 		"one permit too many overloads what the limit protects; one too few wastes it",
 		permits),
 )

@@ -8,13 +8,13 @@ import (
 )
 
 var expiryCases = slices.Concat(
-	both("ExpiredGrantIsTaken", "I1, I2, WAIT6",
+	both("ExpiredGrantIsTaken", "mutual exclusion, rising tokens, waiting",
 		"a holder that died would keep the key for ever, or lose it before its time",
 		expiredGrantIsTaken),
-	both("FullTTLFromTheGrant", "WAIT11, REN11",
+	both("FullTTLFromTheGrant", "waiting, renewal",
 		"waiters whose time ran while they queued would all enter together",
 		fullTTLFromTheGrant),
-	both("QueueMovesWhenAHolderDies", "WAIT6, I6",
+	both("QueueMovesWhenAHolderDies", "waiting, queue order",
 		"waiters that only a release can wake wait for ever behind a dead holder",
 		queueMovesWhenAHolderDies),
 )

@@ -9,13 +9,13 @@ import (
 )
 
 var inspectCases = []Case{{
-	Name: "Backend/InspectTellsTheTruth", Guarantee: "contract of Inspector",
+	Name: "Backend/InspectTellsTheTruth", Guarantee: "the contract of Inspector",
 	Why: "whoever is on call decides by it whom to blame and what to free",
 	run: inspectTellsTheTruth,
 }}
 
 var forceCases = []Case{{
-	Name: "Backend/ForceReleaseFreesWhatWasNamed", Guarantee: "contract of Forcer, I5",
+	Name: "Backend/ForceReleaseFreesWhatWasNamed", Guarantee: "the contract of Forcer, ownership",
 	Why: "an operator who frees one lock must not free another, and must be told what he did",
 	run: forceReleaseFreesWhatWasNamed,
 }}

@@ -10,12 +10,12 @@ import (
 )
 
 var keyCases = slices.Concat(
-	bothOver("KeysAreIndependent", "I12, KEY2",
+	bothOver("KeysAreIndependent", "key handling",
 		"two keys that meet in the store block each other, or free each other's locks",
 		// It takes longer than the longest TTL of some stores.
 		renewing, keysAreIndependent),
 	[]Case{{
-		Name: "Backend/ListGivesPagesInOrder", Guarantee: "I12, contract of List",
+		Name: "Backend/ListGivesPagesInOrder", Guarantee: "key handling, the contract of List",
 		Why: "an operator who pages through the locks would miss some, or never come to an end",
 		run: listGivesPagesInOrder,
 	}},

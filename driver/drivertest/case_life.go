@@ -12,22 +12,22 @@ import (
 
 var lifeCases = []Case{
 	{
-		Name: "Backend/PropertiesMakeSense", Guarantee: "contract of Properties",
+		Name: "Backend/PropertiesMakeSense", Guarantee: "the contract of Properties",
 		Why: "core computes deadlines and polling from them",
 		run: propertiesMakeSense,
 	},
 	{
-		Name: "Backend/ClosedBackendRefuses", Guarantee: "X6, contract of Close",
+		Name: "Backend/ClosedBackendRefuses", Guarantee: "shutdown, the contract of Close",
 		Why: "a call after Close would use what was freed, or hang",
 		run: closedBackendRefuses,
 	},
 	{
-		Name: "Backend/CloseKeepsGrants", Guarantee: "contract of Close",
+		Name: "Backend/CloseKeepsGrants", Guarantee: "the contract of Close",
 		Why: "one client that leaves must not take the locks of others along, nor hurry its own to others",
 		run: closeKeepsGrants,
 	},
 	{
-		Name: "Backend/Storm", Guarantee: "I1, I2, I4, I5, WAIT3",
+		Name: "Backend/Storm", Guarantee: "mutual exclusion, rising tokens, cleanup after a failed acquisition, ownership, waiting",
 		Why: "what no single case thought of shows when everything happens at once",
 		run: storm,
 	},

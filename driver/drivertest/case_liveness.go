@@ -10,22 +10,22 @@ import (
 
 var livenessCases = []Case{
 	{
-		Name: "Backend/DeadWaitersCostOneWindow", Guarantee: "I7",
+		Name: "Backend/DeadWaitersCostOneWindow", Guarantee: "waiter liveness",
 		Why: "a crashed fleet of waiters would hold up the living for a window each",
 		run: deadWaitersCostOneWindow,
 	},
 	{
-		Name: "Backend/GrantOfADeadWaiterLapses", Guarantee: "I7, ACQ4",
+		Name: "Backend/GrantOfADeadWaiterLapses", Guarantee: "waiter liveness, acquisition",
 		Why: "a key that is handed to a dead waiter would be lost for the whole TTL that it once asked for",
 		run: grantOfADeadWaiterLapses,
 	},
 	{
-		Name: "Backend/GrantIsConfirmed", Guarantee: "contract of Acquire and EventGrant",
+		Name: "Backend/GrantIsConfirmed", Guarantee: "the contract of Acquire and EventGrant",
 		Why: "a waiter that has been handed the key and says so must not lose it as if it were dead",
 		run: grantIsConfirmed,
 	},
 	{
-		Name: "Backend/LiveWaiterKeepsItsPlace", Guarantee: "I7, I6",
+		Name: "Backend/LiveWaiterKeepsItsPlace", Guarantee: "waiter liveness, queue order",
 		Why: "a waiter that does what the contract asks for must not be taken for dead, however long it waits",
 		run: liveWaiterKeepsItsPlace,
 	},

@@ -11,17 +11,17 @@ import (
 
 var managerCloseCases = []Case{
 	{
-		Name: "Manager/CloseEndsEverything", Guarantee: "I4, I11, X6, LOST9",
+		Name: "Manager/CloseEndsEverything", Guarantee: "cleanup after a failed acquisition, cancellation, shutdown, loss detection",
 		Why: "a process that shuts down would leave its locks to expire, and its goroutines waiting",
 		run: closeEndsEverything,
 	},
 	{
-		Name: "Manager/ClosedManagerRefuses", Guarantee: "X6",
+		Name: "Manager/ClosedManagerRefuses", Guarantee: "shutdown",
 		Why: "a late call after shutdown must fail cleanly, not reach a store that may be gone",
 		run: closedManagerRefuses,
 	},
 	{
-		Name: "Manager/CloseFreesWhatItCan", Guarantee: "REL4",
+		Name: "Manager/CloseFreesWhatItCan", Guarantee: "release",
 		Why: "one release that fails would keep all other locks of the process taken",
 		run: closeFreesWhatItCan,
 	},

@@ -11,22 +11,22 @@ import (
 
 var managerFaultCases = []Case{
 	{
-		Name: "Manager/LostAnswerLeavesNothing", Guarantee: "I4",
+		Name: "Manager/LostAnswerLeavesNothing", Guarantee: "cleanup after a failed acquisition",
 		Why: "a grant whose answer was lost is held by nobody, and keeps everybody out until it ends",
 		run: lostAnswerLeavesNothing,
 	},
 	{
-		Name: "Manager/HungStoreDoesNotHoldTheCaller", Guarantee: "I4, I11",
+		Name: "Manager/HungStoreDoesNotHoldTheCaller", Guarantee: "cleanup after a failed acquisition, cancellation",
 		Why: "a caller with a deadline would hang with the store",
 		run: hungStoreDoesNotHoldTheCaller,
 	},
 	{
-		Name: "Manager/RefusingStoreIsNotHammered", Guarantee: "RED9, WAIT9",
+		Name: "Manager/RefusingStoreIsNotHammered", Guarantee: "recovery from store failures, waiting",
 		Why: "a store that is down is not helped by callers that ask a thousand times a second",
 		run: refusingStoreIsNotHammered,
 	},
 	{
-		Name: "Manager/UnansweredReleaseIsRepeated", Guarantee: "I5, REL7",
+		Name: "Manager/UnansweredReleaseIsRepeated", Guarantee: "ownership, release",
 		Why: "a release that got lost keeps everybody out for a TTL; one that was applied must not be called a loss",
 		run: unansweredReleaseIsRepeated,
 	},

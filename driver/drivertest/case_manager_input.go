@@ -12,12 +12,12 @@ import (
 
 var managerInputCases = []Case{
 	{
-		Name: "Manager/BadInputIsRefused", Guarantee: "I12, TTL2, X4, ACQ12",
+		Name: "Manager/BadInputIsRefused", Guarantee: "key handling, TTL handling, input validation, acquisition",
 		Why: "a TTL of zero that reaches a store can mean for ever; a bad key can mean another key",
 		run: badInputIsRefused,
 	},
 	{
-		Name: "Manager/ErrorsAreToldApart", Guarantee: "ACQ6",
+		Name: "Manager/ErrorsAreToldApart", Guarantee: "acquisition",
 		Why: "a caller that cannot tell busy from broken does the wrong thing about both",
 		run: errorsAreToldApart,
 	},

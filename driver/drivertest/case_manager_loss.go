@@ -13,42 +13,42 @@ import (
 
 var managerLossCases = []Case{
 	{
-		Name: "Manager/RenewalKeepsTheLock", Guarantee: "I2, I8, REN8, REN10, RWM3",
+		Name: "Manager/RenewalKeepsTheLock", Guarantee: "rising tokens, renewal, read-write locking",
 		Why: "work that takes longer than the TTL would lose its lock in the middle",
 		run: renewalKeepsTheLock,
 	},
 	{
-		Name: "Manager/LossComesAtTheDeadline", Guarantee: "I3, LOST3, LOST4, LOST6",
+		Name: "Manager/LossComesAtTheDeadline", Guarantee: "lock deadlines, loss detection",
 		Why: "a holder that is cut off must stop before the store gives the key to another, with nobody there to tell it",
 		run: lossComesAtTheDeadline,
 	},
 	{
-		Name: "Manager/DeadlineCountsFromTheRequest", Guarantee: "I3, QUO5",
+		Name: "Manager/DeadlineCountsFromTheRequest", Guarantee: "lock deadlines",
 		Why: "an answer that comes late would make a lock out of a grant that is over, or lengthen it by the delay",
 		run: deadlineCountsFromTheRequest,
 	},
 	{
-		Name: "Manager/FailedRenewalIsNoLoss", Guarantee: "I8, REN7",
+		Name: "Manager/FailedRenewalIsNoLoss", Guarantee: "renewal",
 		Why: "a single reset connection would end work that has most of its TTL left",
 		run: failedRenewalIsNoLoss,
 	},
 	{
-		Name: "Manager/StolenLockIsLost", Guarantee: "LOST8, LOST9, I5",
+		Name: "Manager/StolenLockIsLost", Guarantee: "loss detection, ownership",
 		Why: "a holder whose grant was removed would work on until its deadline, or for ever",
 		run: stolenLockIsLost,
 	},
 	{
-		Name: "Manager/HungRenewalSparesOthers", Guarantee: "I9, REN9",
+		Name: "Manager/HungRenewalSparesOthers", Guarantee: "independent renewals, renewal",
 		Why: "one sick key would take all locks of the process along",
 		run: hungRenewalSparesOthers,
 	},
 	{
-		Name: "Manager/ReleaseEndsRenewal", Guarantee: "I5, REN2, REN3",
+		Name: "Manager/ReleaseEndsRenewal", Guarantee: "ownership, renewal",
 		Why: "a renewal that outlives its lock goes on for ever, or cries loss over a lock that was given back",
 		run: releaseEndsRenewal,
 	},
 	{
-		Name: "Manager/ReentryIsOneHold", Guarantee: "I2, FEN6, REN5, RWM9",
+		Name: "Manager/ReentryIsOneHold", Guarantee: "rising tokens, renewal, read-write locking",
 		Why: "nested code would wait for itself, or free the lock of the code around it",
 		run: reentryIsOneHold,
 	},

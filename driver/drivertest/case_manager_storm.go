@@ -13,7 +13,7 @@ import (
 )
 
 var managerStormCases = []Case{{
-	Name: "Manager/StormWithFaults", Guarantee: "I1, I2, I3, I4, I11, WAIT3",
+	Name: "Manager/StormWithFaults", Guarantee: "mutual exclusion, rising tokens, lock deadlines, cleanup after a failed acquisition, cancellation, waiting",
 	Why: "what no single case thought of shows when everything happens at once, and the store fails meanwhile",
 	run: stormWithFaults,
 }}

@@ -14,32 +14,32 @@ import (
 
 var managerWaitCases = []Case{
 	{
-		Name: "Manager/CancelledWaitLeavesNothing", Guarantee: "I4, I11, ACQ4",
+		Name: "Manager/CancelledWaitLeavesNothing", Guarantee: "cleanup after a failed acquisition, cancellation, acquisition",
 		Why: "a waiter that gave up would be promoted, and the key lie idle until its grant ends",
 		run: cancelledWaitLeavesNothing,
 	},
 	{
-		Name: "Manager/CancelRacesRelease", Guarantee: "I4, ACQ3",
+		Name: "Manager/CancelRacesRelease", Guarantee: "cleanup after a failed acquisition, acquisition",
 		Why: "a lock that is reported as not acquired, but is, belongs to nobody; the reverse has two holders",
 		run: cancelRacesRelease,
 	},
 	{
-		Name: "Manager/ManyGiveUpAtOnce", Guarantee: "I4, ACQ4",
+		Name: "Manager/ManyGiveUpAtOnce", Guarantee: "cleanup after a failed acquisition, acquisition",
 		Why: "a process that is asked to stop ends all its waits at once, and must neither hang nor leave tickets",
 		run: manyGiveUpAtOnce,
 	},
 	{
-		Name: "Manager/HandOverIsPrompt", Guarantee: "WAIT8",
+		Name: "Manager/HandOverIsPrompt", Guarantee: "waiting",
 		Why: "turns that take a poll interval each make a queue out of a busy key",
 		run: handOverIsPrompt,
 	},
 	{
-		Name: "Manager/DroppedWakeUpsAreMadeGood", Guarantee: "I11, RED7, WAIT7",
+		Name: "Manager/DroppedWakeUpsAreMadeGood", Guarantee: "cancellation, recovery from store failures, waiting",
 		Why: "delivery of wake-ups is not guaranteed, and a waiter that relies on them waits for ever",
 		run: droppedWakeUpsAreMadeGood,
 	},
 	{
-		Name: "Manager/BrokenSubscriptionIsRenewed", Guarantee: "RED7, WAIT10",
+		Name: "Manager/BrokenSubscriptionIsRenewed", Guarantee: "recovery from store failures, waiting",
 		Why: "after a failover of the store all waiters of a process would be deaf",
 		run: brokenSubscriptionIsRenewed,
 	},

@@ -11,22 +11,22 @@ import (
 
 var notifyCases = []Case{
 	{
-		Name: "Backend/ReleaseWakesTheHead", Guarantee: "contract of Notifier, I6",
+		Name: "Backend/ReleaseWakesTheHead", Guarantee: "the contract of Notifier, queue order",
 		Why: "a wake-up that goes to nobody costs a poll interval; one that goes to all costs a herd; one with the wrong grant makes two holders",
 		run: releaseWakesTheHead,
 	},
 	{
-		Name: "Backend/ReadersAreWokenTogether", Guarantee: "contract of Notifier, RWM6",
+		Name: "Backend/ReadersAreWokenTogether", Guarantee: "the contract of Notifier, read-write locking",
 		Why: "a reader that is let in and not told of it comes late",
 		run: readersAreWokenTogether,
 	},
 	{
-		Name: "Backend/SubscriptionSaysThatItStands", Guarantee: "contract of Listen",
+		Name: "Backend/SubscriptionSaysThatItStands", Guarantee: "the contract of Listen",
 		Why: "core trusts events from EventUp on, and asks by itself for what it may have missed before",
 		run: subscriptionSaysThatItStands,
 	},
 	{
-		Name: "Backend/ListenEnds", Guarantee: "I11, WAIT10",
+		Name: "Backend/ListenEnds", Guarantee: "cancellation, waiting",
 		Why: "a subscription that outlives its context is a leak, and keeps Close waiting",
 		run: listenEnds,
 	},

@@ -10,30 +10,30 @@ import (
 )
 
 var ownershipCases = slices.Concat(
-	both("LateReleaseSparesTheSuccessor", "I5, OWN1, OWN6",
+	both("LateReleaseSparesTheSuccessor", "ownership",
 		"a release by name alone frees the next holder's lock, and the overlaps go on from there",
 		lateReleaseSparesTheSuccessor),
-	both("ExpiredGrantIsNotRevived", "I5, REN15",
+	both("ExpiredGrantIsNotRevived", "ownership, renewal",
 		"a renewal that re-creates a grant, or renews a stranger's, makes two holders",
 		expiredGrantIsNotRevived),
 	[]Case{
 		{
-			Name: "Backend/StrangersCannotTouchAGrant", Guarantee: "I5, OWN5",
+			Name: "Backend/StrangersCannotTouchAGrant", Guarantee: "ownership",
 			Why: "whoever guesses half of a grant's identity could free or prolong it",
 			run: strangersCannotTouchAGrant,
 		},
 		{
-			Name: "Backend/SecondReleaseIsTold", Guarantee: "I5, REL6",
+			Name: "Backend/SecondReleaseIsTold", Guarantee: "ownership, release",
 			Why: "a release that always succeeds hides that the lock had long been lost",
 			run: secondReleaseIsTold,
 		},
 		{
-			Name: "Manager/SecondReleaseRepeatsTheAnswer", Guarantee: "I5, REL5",
+			Name: "Manager/SecondReleaseRepeatsTheAnswer", Guarantee: "ownership, release",
 			Why: "deferred releases run after explicit ones, and must neither fail nor free somebody else's lock",
 			run: secondReleaseRepeatsTheAnswer,
 		},
 		{
-			Name: "Manager/LocksOfOtherManagersAreRefused", Guarantee: "I5, OWN5",
+			Name: "Manager/LocksOfOtherManagersAreRefused", Guarantee: "ownership",
 			Why: "a handle that strays to another manager must not be released as if it were its own",
 			run: locksOfOtherManagersAreRefused,
 		},

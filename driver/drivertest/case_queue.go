@@ -10,14 +10,14 @@ import (
 )
 
 var queueCases = slices.Concat(
-	both("FirstComeFirstServed", "I6",
+	both("FirstComeFirstServed", "queue order",
 		"without an order somebody waits for ever",
 		firstComeFirstServed),
-	both("TryDoesNotJumpTheQueue", "I6",
+	both("TryDoesNotJumpTheQueue", "queue order",
 		"callers that try in a loop would starve those that wait their turn",
 		tryDoesNotJumpTheQueue),
 	[]Case{{
-		Name: "Backend/RefusalTellsTheState", Guarantee: "contract of HeldError",
+		Name: "Backend/RefusalTellsTheState", Guarantee: "the contract of HeldError",
 		Why: "callers plan their next attempt by holder, remaining time and place",
 		run: refusalTellsTheState,
 	}},

@@ -9,12 +9,12 @@ import (
 
 var repetitionCases = []Case{
 	{
-		Name: "Backend/RepeatedAcquireReturnsTheGrant", Guarantee: "I4, contract of Acquire",
+		Name: "Backend/RepeatedAcquireReturnsTheGrant", Guarantee: "cleanup after a failed acquisition, the contract of Acquire",
 		Why: "core repeats an unanswered request; if that is refused, or granted anew, the first grant is orphaned",
 		run: repeatedAcquireReturnsTheGrant,
 	},
 	{
-		Name: "Backend/RepeatedRequestKeepsItsPlace", Guarantee: "I6, contract of Acquire",
+		Name: "Backend/RepeatedRequestKeepsItsPlace", Guarantee: "queue order, the contract of Acquire",
 		Why: "every waiter repeats its request all the time, and would move to the tail each time",
 		run: repeatedRequestKeepsItsPlace,
 	},
@@ -22,17 +22,17 @@ var repetitionCases = []Case{
 
 var extendCases = []Case{
 	{
-		Name: "Backend/ExtendAnswersEach", Guarantee: "I9, contract of Extend",
+		Name: "Backend/ExtendAnswersEach", Guarantee: "independent renewals, the contract of Extend",
 		Why: "the keeper renews all locks in one call; one lost lock must not take others along, nor hide among them",
 		run: extendAnswersEach,
 	},
 	{
-		Name: "Backend/ExtendNeverShortens", Guarantee: "contract of Extend, RWM5",
+		Name: "Backend/ExtendNeverShortens", Guarantee: "the contract of Extend, read-write locking",
 		Why: "a renewal that arrives late, or asks for less, would take away time that the holder counts on",
 		run: extendNeverShortens,
 	},
 	{
-		Name: "Backend/TTLIsKept", Guarantee: "REN10, TTL3",
+		Name: "Backend/TTLIsKept", Guarantee: "renewal, TTL handling",
 		Why: "a TTL that is cut, rounded down or converted twice ends locks early, or keeps them for years",
 		run: ttlIsKept,
 	},

@@ -13,32 +13,32 @@ import (
 
 var resizeCases = []Case{
 	{
-		Name: "Backend/HigherLimitLetsWaitersIn", Guarantee: "I1, I6, contract of Resizer",
+		Name: "Backend/HigherLimitLetsWaitersIn", Guarantee: "mutual exclusion, queue order, the contract of Resizer",
 		Why: "those who wait for a permit would wait on beside free ones, or lose their place to who made room",
 		run: higherLimitLetsWaitersIn,
 	},
 	{
-		Name: "Backend/LowerLimitSparesHolders", Guarantee: "I1, I5, I6, contract of Resizer",
+		Name: "Backend/LowerLimitSparesHolders", Guarantee: "mutual exclusion, ownership, queue order, the contract of Resizer",
 		Why: "a change of the limit would take permits from those who work, or let others in beside too many of them",
 		run: lowerLimitSparesHolders,
 	},
 	{
-		Name: "Backend/ResizeWakesWaiters", Guarantee: "contract of Resizer and Notifier",
+		Name: "Backend/ResizeWakesWaiters", Guarantee: "the contract of Resizer and Notifier",
 		Why: "a waiter that is let in and not told of it comes late",
 		run: resizeWakesWaiters,
 	},
 	{
-		Name: "Backend/ResizeIsRepeatable", Guarantee: "contract of Resizer",
+		Name: "Backend/ResizeIsRepeatable", Guarantee: "the contract of Resizer",
 		Why: "core repeats an unanswered request, and one that is delayed on its way would undo a later change",
 		run: resizeIsRepeatable,
 	},
 	{
-		Name: "Backend/LapsedWaiterAgrees", Guarantee: "I4, contract of Resizer",
+		Name: "Backend/LapsedWaiterAgrees", Guarantee: "cleanup after a failed acquisition, the contract of Resizer",
 		Why: "a waiter that was stopped while the limit went up and down would be refused for naming the one in force",
 		run: lapsedWaiterAgrees,
 	},
 	{
-		Name: "Backend/ResizeStorm", Guarantee: "I1, I2, I7",
+		Name: "Backend/ResizeStorm", Guarantee: "mutual exclusion, rising tokens, waiter liveness",
 		Why: "a permit too many in the moment of the change is found by the thousandth caller",
 		run: resizeStorm,
 	},
@@ -46,17 +46,17 @@ var resizeCases = []Case{
 
 var managerResizeCases = []Case{
 	{
-		Name: "Manager/ResizeUnderLoad", Guarantee: "I1, I6, SEM8",
+		Name: "Manager/ResizeUnderLoad", Guarantee: "mutual exclusion, queue order, semaphore limits",
 		Why: "under steady load a capacity could never be changed, or only by stopping those who wait",
 		run: resizeUnderLoad,
 	},
 	{
-		Name: "Manager/UnansweredResize", Guarantee: "I4",
+		Name: "Manager/UnansweredResize", Guarantee: "cleanup after a failed acquisition",
 		Why: "a change whose answer got lost would be made twice, or leave a ticket of nobody",
 		run: unansweredResize,
 	},
 	{
-		Name: "Manager/LocksAreNotResized", Guarantee: "I1",
+		Name: "Manager/LocksAreNotResized", Guarantee: "mutual exclusion",
 		Why: "whoever takes a lock counts on being alone, whatever others take for a semaphore",
 		run: locksAreNotResized,
 	},

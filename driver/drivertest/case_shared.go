@@ -9,22 +9,22 @@ import (
 )
 
 var sharedCases = slices.Concat(
-	both("ReadersEnterTogether", "RWM6",
+	both("ReadersEnterTogether", "read-write locking",
 		"readers that take turns behind a writer are as slow as writers",
 		readersEnterTogether),
-	both("ReaderDoesNotPassAWaitingWriter", "RWM6, I6",
+	both("ReaderDoesNotPassAWaitingWriter", "read-write locking, queue order",
 		"where readers keep coming, a writer would wait for ever",
 		readerDoesNotPassAWaitingWriter),
-	both("ShorterReaderDoesNotShorten", "RWM5, REN14",
+	both("ShorterReaderDoesNotShorten", "read-write locking, renewal",
 		"readers that share one expiry lose their locks with the shortest of them, or keep a dead one alive",
 		shorterReaderDoesNotShorten),
 )
 
 var permitCases = slices.Concat(
-	both("PermitsOfTheDeadComeBack", "SEM5, REN14",
+	both("PermitsOfTheDeadComeBack", "semaphore limits, renewal",
 		"every crash would cost a permit for good",
 		permitsOfTheDeadComeBack),
-	both("LimitsMustAgree", "SEM8",
+	both("LimitsMustAgree", "semaphore limits",
 		"with callers that differ about the limit nobody knows how many hold the key",
 		limitsMustAgree),
 )

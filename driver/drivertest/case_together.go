@@ -15,22 +15,22 @@ import (
 
 var togetherCases = []Case{
 	{
-		Name: "Backend/AllOrNone", Guarantee: "I1, I4, contract of MultiAcquirer",
+		Name: "Backend/AllOrNone", Guarantee: "mutual exclusion, cleanup after a failed acquisition, the contract of MultiAcquirer",
 		Why: "keys that are taken though another was refused are held by nobody, and keep everybody out",
 		run: allOrNone,
 	},
 	{
-		Name: "Backend/AllWaitTheirTurn", Guarantee: "I6, contract of MultiAcquirer",
+		Name: "Backend/AllWaitTheirTurn", Guarantee: "queue order, the contract of MultiAcquirer",
 		Why: "callers that take several keys at once would starve those that wait for one",
 		run: allWaitTheirTurn,
 	},
 	{
-		Name: "Backend/AllIsRepeatable", Guarantee: "I2, I4, contract of MultiAcquirer",
+		Name: "Backend/AllIsRepeatable", Guarantee: "rising tokens, cleanup after a failed acquisition, the contract of MultiAcquirer",
 		Why: "core repeats an unanswered request; if that is refused, or granted anew, the first grants are orphaned",
 		run: allIsRepeatable,
 	},
 	{
-		Name: "Backend/AllStorm", Guarantee: "I1, I2",
+		Name: "Backend/AllStorm", Guarantee: "mutual exclusion, rising tokens",
 		Why: "keys that are taken one after another, and not in one step, block or deceive those who come from the other end",
 		run: allStorm,
 	},
@@ -38,12 +38,12 @@ var togetherCases = []Case{
 
 var managerTogetherCases = []Case{
 	{
-		Name: "Manager/SeveralKeysInOneStep", Guarantee: "I1, I4",
+		Name: "Manager/SeveralKeysInOneStep", Guarantee: "mutual exclusion, cleanup after a failed acquisition",
 		Why: "core that does not use the step pays a round trip for each key; one that trusts it too far gives half of the keys",
 		run: severalKeysInOneStep,
 	},
 	{
-		Name: "Manager/UnansweredStepLeavesNothing", Guarantee: "I4",
+		Name: "Manager/UnansweredStepLeavesNothing", Guarantee: "cleanup after a failed acquisition",
 		Why: "grants whose answer was lost are held by nobody, on all of the keys",
 		run: unansweredStepLeavesNothing,
 	},

@@ -8,17 +8,17 @@ import (
 )
 
 var tokenCases = slices.Concat(
-	both("TokensRise", "I2, FEN5",
+	both("TokensRise", "rising tokens",
 		"a resource that checks tokens would refuse a true holder, or accept a stale one",
 		tokensRise),
 	[]Case{
 		{
-			Name: "Backend/TokensRiseAfterTheRecordIsGone", Guarantee: "I2, FEN3, FEN4",
+			Name: "Backend/TokensRiseAfterTheRecordIsGone", Guarantee: "rising tokens",
 			Why: "a counter that lives and dies with the key's record begins again below the tokens in use",
 			run: tokensRiseAfterTheRecordIsGone,
 		},
 		{
-			Name: "Backend/OneHoldOneToken", Guarantee: "I2, FEN5, FEN6",
+			Name: "Backend/OneHoldOneToken", Guarantee: "rising tokens",
 			Why: "a holder whose token changes is refused by the resource that has seen the newer one",
 			run: oneHoldOneToken,
 		},

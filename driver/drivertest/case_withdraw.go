@@ -11,27 +11,27 @@ import (
 )
 
 var withdrawCases = slices.Concat(
-	both("RefusalLeavesNothing", "I4, SEM7",
+	both("RefusalLeavesNothing", "cleanup after a failed acquisition, semaphore limits",
 		"an attempt that failed would be granted later, to nobody",
 		refusalLeavesNothing),
 	[]Case{
 		{
-			Name: "Backend/WithdrawnTicketIsSkipped", Guarantee: "I4, ACQ4",
+			Name: "Backend/WithdrawnTicketIsSkipped", Guarantee: "cleanup after a failed acquisition, acquisition",
 			Why: "a waiter that gave up would be promoted, and the key lie idle until its grant ends",
 			run: withdrawnTicketIsSkipped,
 		},
 		{
-			Name: "Backend/WithdrawnGrantIsFreed", Guarantee: "I4",
+			Name: "Backend/WithdrawnGrantIsFreed", Guarantee: "cleanup after a failed acquisition",
 			Why: "after an unanswered request core withdraws without knowing whether it has a grant, a ticket or nothing",
 			run: withdrawnGrantIsFreed,
 		},
 		{
-			Name: "Backend/DoneContextHasNoEffect", Guarantee: "I4, I11, ACQ12",
+			Name: "Backend/DoneContextHasNoEffect", Guarantee: "cleanup after a failed acquisition, cancellation, acquisition",
 			Why: "a caller that has already gone would be given a lock",
 			run: doneContextHasNoEffect,
 		},
 		{
-			Name: "Backend/CallsEndWithTheirContexts", Guarantee: "I11, contract of Backend",
+			Name: "Backend/CallsEndWithTheirContexts", Guarantee: "cancellation, the contract of Backend",
 			Why: "a caller with a deadline would hang with the store, and so would Close",
 			run: callsEndWithTheirContexts,
 		},

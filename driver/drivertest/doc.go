@@ -1,7 +1,7 @@
-// Package drivertest is the conformance suite that every backend must pass,
-// with the tools to write tests around backends.
+// Package drivertest is the conformance suite for backends. It also provides helpers
+// for testing code that uses a backend.
 //
-// A backend's own tests call [Run] with a function that opens clients of one
+// A backend's tests call [Run] with a function that returns a [Harness] for an empty
 // store:
 //
 //	func TestConformance(t *testing.T) {
@@ -13,21 +13,15 @@
 //		})
 //	}
 //
-// Every case runs on a store of its own, on the backend itself or through a
-// [dlm.Manager] over it, and says which guarantee it checks and why somebody
-// needs it. Whatever a case is about, all its calls to the backend are recorded
-// and checked against the contract of package driver, and in the end nothing
-// may be left in the store that was released or withdrawn.
+// Each case calls the backend directly or through a [dlm.Manager]. The suite also
+// records every call and checks it against the contract of package driver. After each
+// case, it checks that released grants and withdrawn tickets are gone.
 //
-// A property that a backend does not have is no reason to skip: the case then
-// checks that a Manager over it refuses what rests on that property.
+// No case is skipped. If the backend lacks a feature, the case checks that a Manager
+// rejects requests for it.
 //
-// [RunSynctest] is Run in testing/synctest bubbles, for backends that do no
-// more than compute: time is then free. [Operations] compares a backend with a
-// model of the contract in long random runs. [Bench] is the benchmark that all
-// backends share. [Main] checks that a package's tests leave no goroutine
-// behind.
-//
-// [Intercept] and [Faults] stand between a manager and its backend: they
-// count, replace, refuse, hang or swallow calls.
+// [RunSynctest] runs the suite in virtual time and checks timing exactly.
+// [Operations] compares a backend with a model of the contract. [Bench] runs the
+// common benchmarks, and [Main] checks for leaked goroutines. [Intercept] and
+// [Faults] wrap a backend to replace, count, fail or delay its calls.
 package drivertest

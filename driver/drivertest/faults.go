@@ -14,8 +14,7 @@ import (
 // Op is a kind of call to a backend.
 type Op string
 
-// The calls that [Faults] tells apart. A Release without a token is an
-// OpWithdraw.
+// The kinds of calls. OpWithdraw is a Release with a zero token.
 const (
 	OpAcquire    Op = "acquire"
 	OpAcquireAll Op = "acquire all"
@@ -30,45 +29,44 @@ const (
 	OpForce      Op = "force"
 )
 
-// FaultKind is how a call goes wrong.
+// FaultKind is the way in which a call fails.
 type FaultKind uint8
 
 const (
-	// Refuse does not send the call, and answers with an error that matches
-	// [driver.ErrNotApplied].
+	// Refuse drops the call and returns an error that matches [driver.ErrNotApplied].
 	Refuse FaultKind = iota + 1
-	// Fail does not send the call, and does not say so.
+	// Fail drops the call and returns an error that leaves the outcome unknown.
 	Fail
-	// Swallow sends the call, and answers with an error.
+	// Swallow forwards the call, discards the response and returns an error.
 	Swallow
-	// Hang does not send the call, and does not answer before its context
-	// ends or the fault is removed.
+	// Hang drops the call and blocks until its context ends or the fault is removed.
 	Hang
-	// HangAfter sends the call, and holds the answer back until the context
-	// ends, or until the fault is removed: then the answer gets through.
+	// HangAfter forwards the call and holds back the response until the fault is
+	// removed. If the context ends first, it returns the context's error.
 	HangAfter
-	// Delay sends the call after [Fault.Delay].
+	// Delay forwards the call after [Fault.Delay].
 	Delay
 )
 
-// Fault describes which calls go wrong, and how.
+// Fault describes which calls fail, and how.
 type Fault struct {
 	Kind FaultKind
-	// Op is the kind of call, or empty for all but OpListen.
+	// Op selects the kind of call. Empty matches all except OpListen.
 	Op Op
-	// Key and Owner are those of the call, or empty for any. A batch to
-	// Extend or AcquireAll matches if one of its entries does.
+	// Key and Owner select calls. Empty matches any. A batch matches if one of its
+	// entries does.
 	Key, Owner string
-	// Times is how many calls go wrong. Zero means all until it is removed.
+	// Times is the number of calls to affect. Zero means all, until the fault is
+	// removed.
 	Times int
-	// Delay is for the kind Delay.
+	// Delay is the pause for a fault of kind [Delay].
 	Delay time.Duration
 }
 
-// ErrFault is what calls answer that [Faults] let fail.
+// ErrFault is the error that [Faults] injects.
 var ErrFault = errors.New("drivertest: injected fault")
 
-// Injected is a fault in force.
+// Injected is an active fault.
 type Injected struct {
 	Fault
 	faults  *Faults
@@ -78,17 +76,17 @@ type Injected struct {
 	removed chan struct{}
 }
 
-// Hit is closed when the first call has met the fault.
+// Hit returns a channel that is closed when the fault first affects a call.
 func (i *Injected) Hit() <-chan struct{} { return i.hit }
 
-// Hits is how many calls have met the fault.
+// Hits returns the number of calls that the fault has affected.
 func (i *Injected) Hits() int {
 	i.faults.mu.Lock()
 	defer i.faults.mu.Unlock()
 	return i.hits
 }
 
-// Remove ends the fault, and with it the calls that hang because of it.
+// Remove deactivates the fault and unblocks the calls that it holds.
 func (i *Injected) Remove() {
 	i.faults.mu.Lock()
 	defer i.faults.mu.Unlock()
@@ -100,8 +98,8 @@ func (i *Injected) Remove() {
 	}
 }
 
-// Faults stands between a user of a backend and the backend, and lets calls go
-// wrong on demand. It is safe for concurrent use.
+// Faults wraps a backend and injects faults into its calls. It is safe for concurrent
+// use.
 type Faults struct {
 	inner   driver.Backend
 	backend driver.Backend
@@ -119,7 +117,7 @@ type listening struct {
 	cancel context.CancelCauseFunc
 }
 
-// NewFaults returns a Faults before the backend.
+// NewFaults returns a Faults that wraps b.
 func NewFaults(b driver.Backend) *Faults {
 	f := &Faults{inner: b, calls: make(map[Op]int), listens: make(map[*listening]struct{})}
 	f.backend = Intercept(b, Hooks{
@@ -137,11 +135,11 @@ func NewFaults(b driver.Backend) *Faults {
 	return f
 }
 
-// Backend is the backend whose calls can go wrong. Closing it closes the one
-// behind it.
+// Backend returns the wrapper to use in place of the original backend. Closing it
+// closes the original.
 func (f *Faults) Backend() driver.Backend { return f.backend }
 
-// Inject puts a fault in force. If several match a call, the oldest counts.
+// Inject activates a fault. If several faults match a call, the oldest applies.
 func (f *Faults) Inject(fault Fault) *Injected {
 	i := &Injected{
 		Fault: fault, faults: f, left: fault.Times,
@@ -153,14 +151,14 @@ func (f *Faults) Inject(fault Fault) *Injected {
 	return i
 }
 
-// Calls is how many calls of this kind have arrived, whatever became of them.
+// Calls returns the number of calls of this kind, including failed ones.
 func (f *Faults) Calls(op Op) int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.calls[op]
 }
 
-// AllCalls is how many calls of any kind but OpListen have arrived.
+// AllCalls returns the number of calls of all kinds except OpListen.
 func (f *Faults) AllCalls() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -173,9 +171,8 @@ func (f *Faults) AllCalls() int {
 	return n
 }
 
-// Sever cuts the backend off from its store. Until heal is called no call gets
-// through, no answer comes back, and calls hang until their context ends;
-// subscriptions break, and new ones fail.
+// Sever simulates a network partition. Until heal is called, requests and responses
+// are lost, calls block until their contexts end, and subscriptions fail.
 func (f *Faults) Sever() (heal func()) {
 	healed := make(chan struct{})
 	f.mu.Lock()
@@ -190,7 +187,7 @@ func (f *Faults) Sever() (heal func()) {
 	})
 }
 
-// BreakListen ends the Listen calls under way with an error.
+// BreakListen makes the running Listen calls return an error.
 func (f *Faults) BreakListen() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -199,15 +196,14 @@ func (f *Faults) BreakListen() {
 	}
 }
 
-// DropEvents keeps events from the listeners for which drop returns true.
-// Nil drops nothing.
+// DropEvents discards the events for which drop returns true. Nil discards none.
 func (f *Faults) DropEvents(drop func(driver.Event) bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.drop = drop
 }
 
-// arrive counts a call and finds out what is to happen to it.
+// arrive counts a call and returns the fault and the partition that affect it.
 func (f *Faults) arrive(op Op, match func(*Fault) bool) (fault *Injected, severed chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -230,8 +226,8 @@ func (f *Faults) arrive(op Op, match func(*Fault) bool) (fault *Injected, severe
 	return nil, f.severed
 }
 
-// through passes a call on, or lets it go wrong: then send's results do not
-// count, and the error does.
+// through calls send unless a fault prevents it. If it returns an error, the caller
+// must discard send's results.
 func (f *Faults) through(ctx context.Context, op Op, match func(*Fault) bool, send func()) error {
 	fault, severed := f.arrive(op, match)
 	if severed != nil {

@@ -14,40 +14,34 @@ import (
 	"github.com/go-dlm/dlm/internal/longtest"
 )
 
-// Harness gives the suite access to one store, which nothing else uses.
+// Harness gives one case access to a store that nothing else uses.
 type Harness struct {
-	// Open returns a new backend on the store: another client, as of another
-	// process. The suite closes it. Open may call t.Fatal. Required.
-	//
-	// Set the liveness window of the backends to a second or two, so that the
-	// cases about dead waiters do not take long; see [LivenessWindow].
+	// Open returns a new, independent client of the store, which the suite closes. It is
+	// required, and may call t.Fatal. Use [LivenessWindow] to keep the cases about dead
+	// waiters short.
 	Open func(t testing.TB) driver.Backend
 
-	// Unit is the TTL of grants that the suite waits to see expire: as short
-	// as the store and the machine allow without live grants being lost by
-	// chance. It is raised to the backend's MinTTL. Defaults to 200ms.
+	// Unit is the TTL of the grants that cases wait to expire. It should be long enough
+	// for several calls to the store. If a grant may have expired during a check that
+	// needs it, the case logs that the check was not made. The default is 200ms, and the
+	// minimum is the backend's MinTTL.
 	Unit time.Duration
 
-	// Kill ends a client as the death of its process would: nothing is
-	// released or withdrawn, and whatever the store does about a client that
-	// has vanished takes its course. It is required for backends whose grants
-	// or tickets belong to a session (no LivenessWindow, or SessionLeases);
-	// with others a dead client is one that makes no more calls.
+	// Kill simulates a crash of the client's process: it stops the client without
+	// releasing or withdrawing anything. It is required if the backend sets
+	// SessionLeases or has no LivenessWindow.
 	Kill func(t testing.TB, b driver.Backend)
 
-	// Forget makes the store forget a key that is free, as it would by itself
-	// after a long time, or as the loss of a counter's record would. Nil if
-	// there is nothing to forget, or no way to.
+	// Forget deletes the store's record of a free key, to check that tokens still rise.
+	// It is optional.
 	Forget func(t testing.TB, key string)
 
-	// Freeze makes the store stop answering, as a stopped process or a cut
-	// cable would, and returns what sets it going again. Nil if there is no way
-	// to: then it is not checked that calls to a store that hangs end with
-	// their contexts.
+	// Freeze makes the store stop responding until thaw is called, to check that calls
+	// end with their contexts. It is optional.
 	Freeze func(t testing.TB) (thaw func())
 
-	// Together returns n keys that the store can grant in one step. Nil if any
-	// can. It is for backends that are [driver.MultiAcquirer]s.
+	// Together returns n keys that a [driver.MultiAcquirer] can grant in one step. Leave
+	// it nil if any keys will do.
 	Together func(n int) []string
 
 	// virtual reports that the case runs in a synctest bubble.
@@ -68,16 +62,15 @@ type Case struct {
 	// Name names the subtest: "Backend/…" if the case calls the backend itself,
 	// "Manager/…" if it does so through a [dlm.Manager].
 	Name string
-	// Guarantee names what is checked: the invariants I1 to I12 of the design,
-	// and ids of the catalogue of known faults.
+	// Guarantee names the guarantees that the case checks.
 	Guarantee string
-	// Why says who is hurt if it does not hold.
+	// Why describes what goes wrong if the case fails.
 	Why string
 
 	run func(*env)
 }
 
-// Cases returns all cases, in the order in which they run.
+// Cases returns all cases, including those that only [RunManager] runs.
 func Cases() []Case {
 	var all []Case
 	for _, group := range [][]Case{

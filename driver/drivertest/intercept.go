@@ -6,7 +6,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 )
 
-// Hooks replaces methods of a backend. A nil field passes the call on.
+// Hooks replaces methods of a backend. A nil field keeps the original method.
 type Hooks struct {
 	Acquire      func(ctx context.Context, req driver.Request) (driver.Lease, error)
 	Extend       func(ctx context.Context, batch []driver.Renewal)
@@ -22,9 +22,9 @@ type Hooks struct {
 	Resize       func(ctx context.Context, req driver.Request, from int) (driver.Lease, error)
 }
 
-// Intercept returns a backend that calls the hooks in the place of b's own
-// methods. It has the optional interfaces that b has, as [driver.As] finds
-// them: hooks for an interface that b does not have are never called.
+// Intercept returns a backend that calls the hooks instead of b's methods.
+// [driver.As] finds the same optional interfaces on it as on b. Hooks for other
+// interfaces are never called.
 func Intercept(b driver.Backend, h Hooks) driver.Backend {
 	var out driver.Backend = &intercepted{Backend: b, hooks: h}
 	if n, ok := driver.As[driver.Notifier](b); ok {
@@ -48,7 +48,7 @@ func Intercept(b driver.Backend, h Hooks) driver.Backend {
 	return out
 }
 
-// Hidden lists the optional interfaces that [Hide] takes away.
+// Hidden selects the optional interfaces that [Hide] removes.
 type Hidden struct {
 	Notifier, Inspector, Forcer, Downgrader, MultiAcquirer, Resizer bool
 }
@@ -77,13 +77,13 @@ func Hide(b driver.Backend, hidden Hidden) driver.Backend {
 	return out
 }
 
-// opaque has no Unwrap method, so that nothing but the contract shows through.
+// opaque has no Unwrap method, so [driver.As] finds no optional interface behind it.
 type opaque struct {
 	driver.Backend
 	hidden Hidden
 }
 
-// Properties says no more than shows.
+// Properties clears the properties of the hidden interfaces.
 func (o opaque) Properties() driver.Properties {
 	p := o.Backend.Properties()
 	p.Downgrade = p.Downgrade && !o.hidden.Downgrader

@@ -14,9 +14,8 @@ import (
 // leakPatience is how long goroutines may take to end after the last test.
 var leakPatience = 30 * time.Second
 
-// Main runs a package's tests and fails if they leave goroutines behind. Call
-// it from TestMain, and nothing after it. With -bench nothing is checked: a
-// benchmark that is cut short may leave something.
+// Main runs a package's tests, fails them if they leak goroutines, and exits. Call it
+// from TestMain. With -bench, it does not check for leaks.
 func Main(m *testing.M) {
 	code := m.Run()
 	if code == 0 && !benchmarking() {
@@ -28,9 +27,9 @@ func Main(m *testing.M) {
 	os.Exit(code)
 }
 
-// CheckLeaks fails the test if it leaves goroutines behind that were not there
-// when CheckLeaks was called. The check comes after all cleanups that were
-// registered later. It must not be used in tests that run in parallel.
+// CheckLeaks fails the test if goroutines started after this call are still running
+// when it ends. The check runs after any cleanups registered later. Do not use it in
+// parallel tests.
 func CheckLeaks(t testing.TB) {
 	t.Helper()
 	before := goroutines()

@@ -16,12 +16,10 @@ import (
 // opBytes is how many bytes stand for one operation.
 const opBytes = 3
 
-// Operations runs a few hundred random operations on the store, one after
-// another, and compares every answer with that of a model of the contract. The
-// same seed gives the same operations. Time passes in few and coarse steps, in
-// which everything expires.
-//
-// Where the contract leaves a choice, the model leaves it too.
+// Operations runs a few hundred random operations in sequence, and compares each
+// response with a model of the contract. The same seed gives the same operations. It
+// accepts any response that the contract allows. At most twice, it waits for all
+// grants and tickets to expire.
 func Operations(t *testing.T, seed uint64, open func(t *testing.T) *Harness) {
 	t.Helper()
 	count := longtest.Pick(200, 400)

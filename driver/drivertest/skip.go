@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// Skip skips a test for want of something that the machine lacks. Where nothing
-// may be skipped silently, because CI or DLM_TEST_REQUIRE is set, the test fails.
+// Skip skips a test because the machine lacks something, such as a server. If CI or
+// DLM_TEST_REQUIRE is set in the environment, it fails the test instead.
 func Skip(tb testing.TB, format string, args ...any) {
 	tb.Helper()
 	reason := fmt.Sprintf(format, args...)

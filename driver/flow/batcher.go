@@ -1,6 +1,6 @@
-// Package flow is for backends whose store suffers from calls that are made at the
-// same time. A [Batcher] has those about many keys share requests; [Turns] has those
-// about one key wait for each other.
+// Package flow helps backends reduce the load of concurrent calls on their store. A
+// [Batcher] combines calls for different keys into one request. [Turns] limits the
+// number of concurrent calls for one key.
 package flow
 
 import (
@@ -13,18 +13,18 @@ import (
 )
 
 const (
-	// stalled is when a request is not counted any more among those that are on
-	// their way: what was sent to a server that hangs does not hold up the rest.
+	// stalled is the age at which a request stops counting as in flight, so that a hung
+	// server does not block other calls.
 	stalled = 20 * time.Millisecond
-	// crowd is for how long calls are expected to meet again.
+	// crowd is how long after a batch new calls are queued instead of sent alone.
 	crowd = 2 * time.Millisecond
 )
 
-// Batcher decides which calls of one kind go to the store together, where a request
-// of many calls costs little more than one of one. A lone call is sent at once;
-// calls that are made while others are on their way wait for those, and then go in
-// one request. It is safe for concurrent use; [NewBatcher] makes one. What a call is, how it is sent and what becomes of it are the
-// backend's; all that a Batcher knows is which key a call is about.
+// Batcher groups concurrent calls into batches. A call on an idle Batcher is sent
+// alone, at once. Calls made while requests are in flight are queued and then sent
+// together. C is the backend's own type for a call; the Batcher knows only its key.
+//
+// Create a Batcher with [NewBatcher]. It is safe for concurrent use.
 type Batcher[C comparable] struct {
 	most, underWayMost int
 	send               func(take func() []C)
@@ -46,23 +46,25 @@ type queued[C comparable] struct {
 	call C
 }
 
-// request is one that is on its way.
+// request is a request in flight.
 type request struct{ since time.Time }
 
-// NewBatcher returns a Batcher that has send make each request of calls that have
-// met, in a goroutine of its own. Send gets ready, which it must do soon, as
-// all other calls wait for it; calls take once, which returns up to most calls of
-// different keys, or none if all were withdrawn meanwhile; and returns when the
-// request is over. It must not panic. Calls wait to go together when underWay
-// requests are on their way.
+// NewBatcher returns a Batcher that groups concurrent calls and passes each group to
+// send. A batch has up to most calls, all for different keys. Calls are queued while
+// underWay requests are in flight. A request stops counting after 20ms.
+//
+// send runs in its own goroutine. It must call take exactly once and promptly,
+// because no other batch starts until then. take returns the batch, which is empty if
+// all calls were withdrawn. send returns when its request has finished, and must not
+// panic.
 func NewBatcher[C comparable](most, underWay int, send func(take func() []C)) *Batcher[C] {
 	return &Batcher[C]{most: most, underWayMost: underWay, send: send, keys: make(map[string]struct{})}
 }
 
-// Enter begins a call about a key. If it returns a function, the caller is to send
-// the call alone, at once, and to call the function when that is over. Otherwise
-// the call will be among those that are taken, unless [Batcher.Withdraw] or
-// [Batcher.Close] return it before. The error is [driver.ErrClosed] or nil.
+// Enter submits a call for a key. If end is not nil, the caller must send the call
+// itself and then call end. Otherwise the call is queued for a batch, until
+// [Batcher.Withdraw] or [Batcher.Close] removes it. After Close, Enter returns
+// [driver.ErrClosed].
 func (b *Batcher[C]) Enter(key string, call C) (end func(), err error) {
 	now := time.Now()
 	b.mu.Lock()
@@ -85,8 +87,8 @@ func (b *Batcher[C]) Enter(key string, call C) (end func(), err error) {
 	return nil, nil
 }
 
-// Withdraw takes a call back. It returns false if the call is not in the queue any
-// more: then it was sent, or is about to be.
+// Withdraw removes a call from the queue. It returns false if the call is no longer
+// queued, in which case it may have been sent.
 func (b *Batcher[C]) Withdraw(call C) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -99,7 +101,7 @@ func (b *Batcher[C]) Withdraw(call C) bool {
 	return true
 }
 
-// prune forgets requests that do not get on. The mutex is held.
+// prune stops counting stalled requests. The mutex is held.
 func (b *Batcher[C]) prune(now time.Time) {
 	b.underWay = slices.DeleteFunc(b.underWay, func(r *request) bool { return now.Sub(r.since) >= stalled })
 }
@@ -169,8 +171,8 @@ func (b *Batcher[C]) take(r *request) []C {
 	return batch
 }
 
-// Close ends the Batcher, and returns the calls that were not taken. Requests that
-// are on their way go on; [Batcher.Wait] waits for them.
+// Close stops the Batcher and returns the calls that were still queued. Batches in
+// flight continue; [Batcher.Wait] waits for them.
 func (b *Batcher[C]) Close() []C {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -187,5 +189,5 @@ func (b *Batcher[C]) Close() []C {
 	return left
 }
 
-// Wait waits until nothing goes on any more, after Close.
+// Wait waits for all calls of send to return. Call it after Close.
 func (b *Batcher[C]) Wait() { b.tasks.Wait() }

@@ -10,12 +10,12 @@ import (
 	"github.com/go-dlm/dlm/driver"
 )
 
-// turnLasts is when a turn is over for the others though it goes on: it may have
-// been sent to a server that hangs.
+// turnLasts is the time after which a turn passes to the next caller even if its call
+// has not returned, because the server may hang.
 const turnLasts = time.Second
 
-// Turns lets some callers at a time do something about a key. The others follow in
-// the order in which they came. It is safe for concurrent use; [NewTurns] makes one.
+// Turns limits the number of concurrent calls per key. Further callers wait in order
+// of arrival. Create it with [NewTurns]. It is safe for concurrent use.
 type Turns struct {
 	most int
 
@@ -23,17 +23,18 @@ type Turns struct {
 	keys map[string]*turn
 }
 
-// turn is about one key that somebody is busy with.
+// turn is the state of a key that has calls in flight.
 type turn struct {
 	busy    int
 	waiting []chan struct{} // each is closed when its turn has come
 }
 
-// NewTurns returns Turns for so many callers at a time.
+// NewTurns returns a Turns that admits up to most callers per key.
 func NewTurns(most int) *Turns { return &Turns{most: most, keys: make(map[string]*turn)} }
 
-// Take waits for a turn at a key, which leave ends. If the context ends before, the
-// error matches that of the context and [driver.ErrNotApplied].
+// Take waits for a turn on the key. The turn ends when the caller calls leave, or
+// after one second. If ctx ends first, the error matches ctx.Err() and
+// [driver.ErrNotApplied].
 func (t *Turns) Take(ctx context.Context, key string) (leave func(), err error) {
 	t.mu.Lock()
 	k := t.keys[key]
