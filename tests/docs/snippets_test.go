@@ -30,6 +30,7 @@ var implicitImports = []string{
 // A Go block is a whole file, a list of functions, or a list of statements.
 // Statements may use ctx and m, return an error, and leave variables unused.
 func TestSnippetsCompile(t *testing.T) {
+	t.Parallel()
 	c := newCompiler(t)
 	if c.check("m.NoSuchMethod(ctx)") == nil {
 		t.Fatal("a wrong snippet was accepted")
