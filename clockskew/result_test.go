@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/clockskew"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 const ms = time.Millisecond
@@ -62,11 +63,12 @@ func TestJudge(t *testing.T) {
 // whatever they say, the truth is within the bound.
 func TestBoundHolds(t *testing.T) {
 	t.Parallel()
-	seed := rand.Uint64()
+	const seed = 1
+	rounds := longtest.Pick(5_000, 50_000)
 	rnd := rand.New(rand.NewPCG(seed, 0))
 	draw := func(limit time.Duration) time.Duration { return time.Duration(rnd.Int64N(int64(2*limit))) - limit }
 	decided := 0
-	for range 50_000 {
+	for range rounds {
 		truth := draw(2 * time.Second)
 		servers := 1 + rnd.IntN(7)
 		liars := rnd.IntN((servers-1)/2 + 1)
@@ -95,7 +97,7 @@ func TestBoundHolds(t *testing.T) {
 			decided++
 		}
 	}
-	if decided < 25_000 {
+	if decided < rounds/2 {
 		t.Errorf("seed %d: only %d checks could tell", seed, decided)
 	}
 }

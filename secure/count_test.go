@@ -13,6 +13,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver/drivertest"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/memlock"
 	"github.com/go-dlm/dlm/secure"
 )
@@ -115,7 +116,7 @@ func TestFreeWhenDoneIsSeen(t *testing.T) {
 	policy := &secure.Policy{PerClient: none, Total: none}
 	policy.PerClient.Held = 1
 	s := open(t, memlock.NewStore(), policy, nil)
-	for range 500 {
+	for range longtest.Pick(100, 500) {
 		l := s.lock(t, "a", "key")
 		done := l.Done()
 		var wg sync.WaitGroup

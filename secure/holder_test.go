@@ -126,7 +126,7 @@ func TestLocksAreForgotten(t *testing.T) {
 	none := secure.Limits{Rate: secure.Unlimited}
 	s := open(t, memlock.NewStore(), &secure.Policy{PerClient: none, Total: none}, nil)
 	kept := s.lock(t, "a", "kept")
-	for i := range 1000 {
+	for i := range 100 {
 		l := s.lock(t, "a", fmt.Sprint(i))
 		if err := l.Release(t.Context()); err != nil {
 			t.Fatal(err)

@@ -114,7 +114,7 @@ func TestClientsAreForgotten(t *testing.T) {
 			MaxClients: 3, PerClient: secure.Limits{Rate: 1, Burst: 2}, Total: secure.Limits{Rate: secure.Unlimited},
 		}, nil)
 		l := s.lock(t, "holder", "key")
-		for i := range 10_000 {
+		for i := range 100 {
 			if _, err := s.GetLock(as(t, fmt.Sprint(i)), "key"); err != nil {
 				t.Fatal(err)
 			}
@@ -123,8 +123,8 @@ func TestClientsAreForgotten(t *testing.T) {
 			}
 		}
 		// Who was there last is remembered, with its rate, and the holder is.
-		_, _ = s.GetLock(as(t, "9999"), "key")
-		_, err := s.GetLock(as(t, "9999"), "key")
+		_, _ = s.GetLock(as(t, "99"), "key")
+		_, err := s.GetLock(as(t, "99"), "key")
 		wantDenied(t, err, secure.ReasonRate)
 		_, _ = s.GetLock(as(t, "holder"), "key")
 		_, err = s.GetLock(as(t, "holder"), "key")

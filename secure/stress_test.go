@@ -12,6 +12,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver/drivertest"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/memlock"
 	"github.com/go-dlm/dlm/secure"
 )
@@ -23,7 +24,6 @@ func TestStress(t *testing.T) {
 	const (
 		clients   = 12
 		workers   = 3 // of each client
-		rounds    = 150
 		perClient = 4
 		total     = 30
 	)
@@ -46,7 +46,7 @@ func TestStress(t *testing.T) {
 			client := i / workers
 			name := fmt.Sprint("client", client)
 			ctx := dlm.WithOwner(as(t, name), fmt.Sprint(i))
-			for range rounds {
+			for range longtest.Pick(30, 150) {
 				key := fmt.Sprint("key", rand.N(10))
 				waitCtx, cancel := context.WithTimeout(ctx, time.Duration(rand.N(5_000_000)))
 				l, err := s.AcquireLock(waitCtx, key, 20*time.Millisecond+time.Duration(rand.N(int64(time.Second))))
@@ -109,17 +109,21 @@ func TestStress(t *testing.T) {
 // notice more than that the rate of all is used up.
 func TestFlood(t *testing.T) {
 	t.Parallel()
+	bubble(t, flood)
+}
+
+func flood(t *testing.T) {
+	const burst = 200
 	s := open(t, memlock.NewStore(), &secure.Policy{
 		MaxClients: 100,
-		Total:      secure.Limits{Rate: 1000},
+		Total:      secure.Limits{Rate: burst},
 	}, nil)
 	l := s.lock(t, "a", "key")
 	before := s.faults.Calls(drivertest.OpAcquire)
-	began := time.Now()
 	var wg sync.WaitGroup
 	for w := range 4 {
 		wg.Go(func() {
-			for i := range 5_000 {
+			for i := range burst {
 				if l, err := s.TryLock(as(t, fmt.Sprint(w, "/", i)), "key", ttl); err == nil {
 					t.Errorf("the key was held, and granted: %v", l)
 				}
@@ -127,10 +131,9 @@ func TestFlood(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	// No more calls reached the store than the rate allows.
-	most := 1000 + int(time.Since(began).Seconds()*1000) + 1
-	if n := s.faults.Calls(drivertest.OpAcquire) - before; n > most {
-		t.Errorf("%d calls reached the store, may be %d", n, most)
+	// No time has passed, so exactly the rest of the burst reached the store.
+	if n := s.faults.Calls(drivertest.OpAcquire) - before; n != burst-1 {
+		t.Errorf("%d calls reached the store, want %d", n, burst-1)
 	}
 	if n := s.Stats().Clients; n > 100 {
 		t.Errorf("%d clients are remembered, may be 100", n)

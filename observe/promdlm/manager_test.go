@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/memlock"
 	"github.com/go-dlm/dlm/observe/promdlm"
 )
@@ -165,7 +166,7 @@ func TestManagersUnderChaos(t *testing.T) {
 		for w := range 40 {
 			m := managers[w%len(managers)]
 			workers.Go(func() {
-				for range 50 {
+				for range longtest.Pick(10, 50) {
 					work(t, m)
 				}
 			})

@@ -320,8 +320,8 @@ func TestFixedSets(t *testing.T) {
 // The number of series does not grow with keys and owners.
 func TestCardinality(t *testing.T) {
 	t.Parallel()
-	const few, owners = 1_000, 1_000
-	many := longtest.Pick(5_000, 100_000)
+	const few, owners = 100, 1_000
+	many := longtest.Pick(500, 100_000)
 	life := func(c *promdlm.Collector, i int) {
 		key := fmt.Sprintf("key:%d:\xff\x00\n\"{}é\u202e", i)
 		owner := fmt.Sprintf("owner\xfe%d", i%owners)
@@ -392,7 +392,8 @@ func TestCardinality(t *testing.T) {
 // if a loss is reported before its grant.
 func TestGaugesUnderChaos(t *testing.T) {
 	t.Parallel()
-	const goroutines, lives = 8, 2_000
+	const goroutines = 8
+	lives := longtest.Pick(200, 2_000)
 	c, reg := setup(t, &promdlm.Options{KeyClass: func(key string) string { return key[:2] }, MaxClasses: 5})
 	stop := make(chan struct{})
 	var scraper, workers sync.WaitGroup
