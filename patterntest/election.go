@@ -25,11 +25,11 @@ func elections(t *testing.T, cfg *Config) { runCases(t, cfg, electionCases) }
 // electionKey is what nodes campaign for.
 const electionKey = "leader"
 
-// poll compares the terms of all nodes of a case.
+// poll checks the terms of all nodes in a case.
 type poll struct {
 	s *stage
-	// forced says that a leader is removed by force, and so may learn of it later
-	// than the next.
+	// forced reports that a leader is removed by force, so that its successor can start
+	// before it notices.
 	forced bool
 
 	mu      sync.Mutex
@@ -45,8 +45,8 @@ type node struct {
 	index   int
 	elected chan won   // the terms that it won
 	lost    chan int64 // the terms that OnLost was called for
-	// hold, if it is not nil, is how long the work goes on after its context has
-	// ended.
+	// hold, if not nil, keeps OnElected running after its context ends, until it is
+	// closed.
 	hold chan struct{}
 }
 
@@ -57,7 +57,7 @@ type won struct {
 	ctx  context.Context
 }
 
-// node starts a node. Those with the same channel share it.
+// node starts a node that reports its terms on elected.
 func (p *poll) node(index int, ttl time.Duration, elected chan won, hold chan struct{}) *node {
 	p.s.Helper()
 	n := &node{poll: p, client: p.s.open(nil), index: index, elected: elected, lost: make(chan int64, 100), hold: hold}
@@ -105,10 +105,10 @@ func (n *node) lead(ctx context.Context, term int64) {
 	p := n.poll
 	p.mu.Lock()
 	if term <= p.last {
-		p.s.Errorf("term %d comes after %d", term, p.last)
+		p.s.Errorf("term %d is not above the previous term %d", term, p.last)
 	}
 	if !p.forced && p.leading != nil && p.leading.Err() == nil && ctx.Err() == nil {
-		p.s.Errorf("term %d begins while another leads", term)
+		p.s.Errorf("term %d began while another node is the leader", term)
 	}
 	p.last, p.leading = term, ctx
 	p.mu.Unlock()
@@ -132,9 +132,8 @@ func (n *node) lose(term int64) {
 	n.lost <- term
 }
 
-// leadInTurn checks that one of many nodes leads, that observers see which, and
-// that those who step down are followed at once by the next in the queue and
-// queue up behind the others.
+// leadInTurn checks that exactly one node leads and that observers see it. After
+// StepDown, the next node in the queue leads and the old leader joins the end.
 func leadInTurn(s *stage) {
 	const n = 5
 	p := &poll{s: s}
@@ -151,7 +150,7 @@ func leadInTurn(s *stage) {
 		if i == 0 {
 			leader = next(s, "the first election", elected)
 		} else {
-			next(s, "a place in the queue", nd.client.waits)
+			next(s, "the node to join the queue", nd.client.waits)
 		}
 	}
 	for i := range n + 1 {
@@ -171,7 +170,7 @@ func leadInTurn(s *stage) {
 			s.Fatal(err)
 		}
 		if leader.ctx.Err() == nil {
-			s.Error("stepped down, but its context goes on")
+			s.Error("the leader's context is still active after StepDown")
 		}
 		was := leader.term
 		if fair {
@@ -183,13 +182,13 @@ func leadInTurn(s *stage) {
 			s.Errorf("OnLost for term %d, want %d", term, was)
 		}
 		if fair {
-			next(s, "a place behind the others", before.client.waits)
+			next(s, "the former leader to rejoin the queue", before.client.waits)
 		}
 	}
 }
 
-// leadAfterWork checks that the leadership is given up when the work has stopped,
-// and not before, by StepDown and by Stop.
+// leadAfterWork checks that StepDown and Stop give up the leadership only after
+// OnElected has returned.
 func leadAfterWork(s *stage) {
 	p := &poll{s: s}
 	other := s.open(nil)
@@ -200,7 +199,7 @@ func leadAfterWork(s *stage) {
 		a := p.node(0, ttl, elected, hold)
 		leader := next(s, "an election", elected)
 		b := p.node(1, ttl, elected, nil)
-		next(s, "a place in the queue", b.client.waits)
+		next(s, "the node to join the queue", b.client.waits)
 
 		ended := make(chan error, 1)
 		s.workers.Go(func() {
@@ -212,21 +211,21 @@ func leadAfterWork(s *stage) {
 		})
 		s.over("the end of the context", leader.ctx.Done())
 		if l, err := other.TryLock(s.ctx, electionKey, ttl); !errors.Is(err, dlm.ErrHeld) {
-			s.Fatalf("%s: while the work goes on: %v, %v", how, l, err)
+			s.Fatalf("%s: TryLock while OnElected still runs returned %v, %v; want ErrHeld", how, l, err)
 		}
 		select {
 		case <-elected:
-			s.Fatalf("%s: another leads while the work goes on", how)
+			s.Fatalf("%s: another node was elected while OnElected still runs", how)
 		case err := <-ended:
-			s.Fatalf("%s does not wait for the work: %v", how, err)
-		case <-time.After(100 * time.Millisecond): // in which a fault shows
+			s.Fatalf("%s returned while OnElected still runs: %v", how, err)
+		case <-time.After(100 * time.Millisecond): // time for an early hand-over to show
 		}
 		letGo()
 		if err := next(s, how, ended); err != nil {
 			s.Error(err)
 		}
 		if leader := next(s, "the next leader", elected); leader.node != b && other.Properties().FairQueue {
-			s.Error("the node that gave up leads again")
+			s.Error("the node that resigned was elected ahead of a waiting node")
 		}
 		a.stop()
 		b.stop()
@@ -242,16 +241,16 @@ func leadAfterLoss(s *stage) {
 	a := p.node(0, ttl, elected, nil)
 	leader := next(s, "the first election", elected)
 	b := p.node(1, ttl, elected, nil)
-	next(s, "a place in the queue", b.client.waits)
+	next(s, "the node to join the queue", b.client.waits)
 	if err := b.client.force(s.ctx, electionKey, leader.term); errors.Is(err, errors.ErrUnsupported) {
-		s.Log("the store has no force")
+		s.Log("the store does not support ForceRelease")
 		return
 	} else if err != nil {
 		s.Fatal(err)
 	}
 	nextWithin(s, ttl/3, "the end of the context", leader.ctx.Done())
 	if cause := context.Cause(leader.ctx); !errors.Is(cause, dlm.ErrLost) {
-		s.Errorf("the cause is %v, want a loss", cause)
+		s.Errorf("the context's cause is %v, want ErrLost", cause)
 	}
 	if term := next(s, "OnLost", a.lost); term != leader.term {
 		s.Errorf("OnLost for term %d, want %d", term, leader.term)
@@ -284,7 +283,7 @@ func leadAfterDeath(s *stage) {
 	elected := make(chan won, 100)
 	(&poll{s: s}).node(0, ttl, elected, nil)
 	if leader := nextWithin(s, lapse+pollJitter, "the next leader", elected); leader.term <= l.Token || l.Err() == nil {
-		s.Errorf("term %d after %d, whose holder thinks: %v", leader.term, l.Token, l.Err())
+		s.Errorf("term %d followed term %d, whose lock has the error %v; want a higher term and a lost lock", leader.term, l.Token, l.Err())
 	}
 	s.wantTakeover(l)
 }

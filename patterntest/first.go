@@ -29,7 +29,7 @@ func triedOnce(s *stage) {
 	}
 	try("a lock", tryKey(c, "lock"))
 	try("a lock of an owner", owned("o", tryKey(c, "owned")))
-	try("the same again", owned("o", tryKey(c, "owned")))
+	try("re-entry", owned("o", tryKey(c, "owned")))
 	if props.SharedMode {
 		for what, a := range map[string]func(*dlm.ReadWriteLock) acquire{
 			"read":  func(rw *dlm.ReadWriteLock) acquire { return rw.TryRead },

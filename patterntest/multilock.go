@@ -53,7 +53,7 @@ func multiHeldAsOne(s *stage) {
 	a, b := s.open(nil), s.open(nil)
 	l := s.takeAll(s.ctx, a, "c", "a", "b", "a")
 	if keys := l.Keys(); !slices.Equal(keys, []string{"a", "b", "c"}) {
-		s.Errorf("keys %q", keys)
+		s.Errorf("Keys returned %q, want a, b and c", keys)
 	}
 	if err := l.Err(); err != nil {
 		s.Error(err)
@@ -65,11 +65,11 @@ func multiHeldAsOne(s *stage) {
 		s.refused(key, tryKey(b, key))
 	}
 	if l.Token("d") != 0 {
-		s.Error("a key that it has not has a token")
+		s.Error("Token is not 0 for a key outside the lock")
 	}
 	deadline := l.Deadline() // on some stores it is that of a session
 	if d := time.Until(deadline); d <= 0 || d > ttl-ttl/100-time.Millisecond {
-		s.Errorf("the deadline is in %v", d)
+		s.Errorf("the deadline is %v away, want at most the TTL minus the drift margin", d)
 	}
 	if err := l.Extend(s.ctx, 2*ttl); err != nil {
 		s.Error(err)
@@ -79,7 +79,7 @@ func multiHeldAsOne(s *stage) {
 	}
 	tokens := []int64{l.Token("a"), l.Token("b"), l.Token("c")}
 	ctx := l.Context(s.ctx)
-	if err := l.Release(ctx); err != nil { // its own context ends meanwhile
+	if err := l.Release(ctx); err != nil { // Release cancels this context
 		s.Error(err)
 	}
 	s.over("Done after the release", l.Done())
@@ -95,7 +95,7 @@ func multiHeldAsOne(s *stage) {
 	next := s.takeAll(s.ctx, b, "a", "b", "c")
 	for i, key := range next.Keys() {
 		if next.Token(key) <= tokens[i] {
-			s.Errorf("token %d of %q after %d", next.Token(key), key, tokens[i])
+			s.Errorf("token %d of %q is not above the previous token %d", next.Token(key), key, tokens[i])
 		}
 	}
 	s.release(next)
@@ -108,9 +108,9 @@ func multiAllOrNothing(s *stage) {
 	held := s.take(tryKey(a, "b"))
 	p := s.waitAll(b, "c", "b", "a")
 	s.refused("the first key, which is taken already", tryKey(a, "a"))
-	s.free(a, "c") // the last one is not
+	s.free(a, "c") // the last key is not acquired yet
 	if err := giveUp(s, p); !errors.Is(err, dlm.ErrHeld) {
-		s.Errorf("cancelled: %v", err)
+		s.Errorf("the cancelled call returned %v, want a match for ErrHeld", err)
 	}
 	s.free(a, "a", "c")
 	s.release(held)
@@ -133,7 +133,7 @@ func multiTryAllOrNothing(s *stage) {
 	held := s.take(tryKey(a, "c"))
 	l, err := dlm.TryMulti(s.ctx, b.OptionsManager, []string{"c", "b", "a"}, ttl)
 	if conflict, ok := errors.AsType[*dlm.LockConflictError](err); !ok || conflict.Key != "c" {
-		s.Fatalf("one key is held: %v, %v", l, err)
+		s.Fatalf("TryMulti returned %v, %v; want a conflict on key c", l, err)
 	}
 	s.note(err)
 	s.free(a, "a", "b")
@@ -170,10 +170,10 @@ func multiAnyOrder(s *stage) {
 					}
 					for _, key := range keys {
 						if inside[key].Add(1) > 1 {
-							s.Errorf("two hold %q", key)
+							s.Errorf("two callers hold %q at once", key)
 						}
 					}
-					time.Sleep(time.Millisecond) // so that others meet it
+					time.Sleep(time.Millisecond) // lets other callers contend
 					for _, key := range keys {
 						inside[key].Add(-1)
 					}
@@ -197,7 +197,7 @@ func multiLossOfOne(s *stage) {
 	err := b.force(s.ctx, "b", l.Token("b"))
 	if errors.Is(err, errors.ErrUnsupported) {
 		s.release(l)
-		s.Log("the store has no force")
+		s.Log("the store does not support ForceRelease")
 		return
 	}
 	if err != nil {
@@ -210,7 +210,7 @@ func multiLossOfOne(s *stage) {
 		}
 	}
 	if ctx.Err() == nil {
-		s.Error("the context goes on")
+		s.Error("the lock's context is still active after a loss")
 	}
 	// The others stay until the holder has stopped.
 	s.refused("a key that was not lost", tryKey(b, "a"))
@@ -224,13 +224,13 @@ func multiLossOfOne(s *stage) {
 		s.Errorf("after the release: %v", err)
 	}
 	s.free(b, "a", "c")
-	s.refused("another's lock, after the release", tryKey(a, "b"))
+	s.refused("another owner's lock after the release", tryKey(a, "b"))
 	s.release(taken)
 	s.free(b, "b")
 }
 
-// Keys that are held while others are waited for do not expire, whatever the
-// manager's configuration, and have their time before them in the end.
+// Keys that are held while the call waits for others are renewed, even without
+// AutoRenew.
 func multiKeptAlive(s *stage) {
 	const lease = 3 * lapse // its renewals survive a stall of about 4s
 	a, b := s.open(nil), s.open(&dlm.LockConfig{AutoRenew: dlm.Off})
@@ -241,18 +241,18 @@ func multiKeptAlive(s *stage) {
 	p := queue(s, b, func(ctx context.Context) (*dlm.MultiLock, error) {
 		return dlm.AcquireMulti(ctx, b.OptionsManager, []string{"a", "b"}, lease)
 	})
-	// This one sees the first key expire, if it does.
+	// This waiter would get the first key if it expired.
 	q := begin(s, func(ctx context.Context) (*dlm.Lock, error) { return a.AcquireLock(ctx, "a", ttl) })
 	select {
 	case <-time.After(lease + lease/6):
 	case <-p.done:
 	}
-	still(s, "a key whose time would be up", q)
+	still(s, "a key that is held for longer than its TTL", q)
 	released := time.Now()
 	s.release(held)
 	l := await(s, "both keys", p)
 	if left := l.Deadline().Sub(released); left < lease/2 {
-		s.Errorf("of %v there are %v left", lease, left)
+		s.Errorf("a lock with a TTL of %v has only %v left", lease, left)
 	}
 	if err := l.Release(s.ctx); err != nil {
 		s.Error(err)
@@ -267,7 +267,7 @@ func multiReentry(s *stage) {
 	outer := s.takeAll(owner, a, "a", "b")
 	inner := s.takeAll(owner, a, "b", "c")
 	if inner.Token("b") != outer.Token("b") {
-		s.Errorf("entered %q again with token %d, not %d", "b", inner.Token("b"), outer.Token("b"))
+		s.Errorf("re-entry of %q returned token %d, want %d", "b", inner.Token("b"), outer.Token("b"))
 	}
 	s.release(outer)
 	s.free(b, "a")
@@ -276,7 +276,8 @@ func multiReentry(s *stage) {
 	s.free(b, "a", "b", "c")
 }
 
-// A wrapper of a manager sees each key by itself; both ways exclude each other.
+// Through a wrapper, keys are acquired one by one. That excludes callers that acquire
+// them in one step.
 func multiOneByOne(s *stage) {
 	a, b := s.open(nil), s.open(nil)
 	for range 3 {
@@ -286,7 +287,7 @@ func multiOneByOne(s *stage) {
 		}
 		together, err := dlm.TryMulti(s.ctx, b.OptionsManager, []string{"d", "c", "b"}, ttl)
 		if !errors.Is(err, dlm.ErrHeld) {
-			s.Fatalf("keys that are held: %v, %v", together, err)
+			s.Fatalf("TryMulti of held keys returned %v, %v; want ErrHeld", together, err)
 		}
 		s.note(err)
 		s.free(a, "d")
@@ -295,7 +296,7 @@ func multiOneByOne(s *stage) {
 		l = await(s, "all keys", p)
 		other, err := dlm.TryMulti(s.ctx, a, []string{"a", "b"}, ttl)
 		if !errors.Is(err, dlm.ErrHeld) {
-			s.Fatalf("keys that are held: %v, %v", other, err)
+			s.Fatalf("TryMulti of held keys returned %v, %v; want ErrHeld", other, err)
 		}
 		s.note(err)
 		s.free(a, "a")
@@ -304,8 +305,7 @@ func multiOneByOne(s *stage) {
 	s.free(a, "a", "b", "c", "d")
 }
 
-// Where keys are taken in one step, an attempt that is refused is not seen by those who
-// try the other keys.
+// If keys are acquired in one step, a refused attempt never blocks the free ones.
 func multiNothingIsSeen(s *stage) {
 	a, b := s.open(nil), s.open(nil)
 	if !a.Properties().MultiAcquire {
@@ -314,7 +314,7 @@ func multiNothingIsSeen(s *stage) {
 	held := s.take(tryKey(a, "b"))
 	try := func() {
 		if l, err := dlm.TryMulti(s.ctx, b.OptionsManager, []string{"a", "b"}, ttl); !errors.Is(err, dlm.ErrHeld) {
-			s.Errorf("a key is held: %v, %v", l, err)
+			s.Errorf("TryMulti of a held key returned %v, %v; want ErrHeld", l, err)
 		}
 	}
 	if try(); b.got.Load() > 0 {
@@ -339,7 +339,7 @@ func multiNothingIsSeen(s *stage) {
 	for range longtest.Pick(15, 50) {
 		l, err := a.TryLock(s.ctx, "a", ttl)
 		if err != nil {
-			s.Errorf("the key that is free, beside refused attempts: %v", err)
+			s.Errorf("a refused TryMulti blocked a free key: %v", err)
 			break
 		}
 		s.release(l)

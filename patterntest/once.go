@@ -18,7 +18,7 @@ var onceCases = []testCase{
 
 func onces(t *testing.T, cfg *Config) { runCases(t, cfg, onceCases) }
 
-// once returns the guard of a job for a client of its own.
+// once returns a Once on a new client.
 func (s *stage) once(minHold time.Duration) *dlm.Once {
 	s.Helper()
 	o, err := dlm.NewOnce(s.open(nil).OptionsManager, "job", minHold)
@@ -28,8 +28,8 @@ func (s *stage) once(minHold time.Duration) *dlm.Once {
 	return o
 }
 
-// runOnce checks that of many nodes one runs a tick, also for those that come when
-// the run is over, and that the next tick is run.
+// runOnce checks that exactly one node runs each tick, including nodes that arrive
+// after the run.
 func runOnce(s *stage) {
 	var nodes [5]*dlm.Once
 	for i := range nodes {
@@ -58,13 +58,12 @@ func runOnce(s *stage) {
 			}
 		}
 		if n := runs.Load(); n != 1 {
-			s.Fatalf("%d runs of a tick", n)
+			s.Fatalf("the tick ran %d times, want once", n)
 		}
 	}
 }
 
-// holdTick checks that a run that is over keeps others from the tick for the
-// minimum hold, and for not much longer.
+// holdTick checks that a finished run keeps the tick for the minimum hold.
 func holdTick(s *stage) {
 	const minHold = 2 * time.Second
 	a, b := s.once(minHold), s.once(minHold)

@@ -61,9 +61,9 @@ func readWriteExclusion(s *stage) {
 		l, err := rw.AcquireRead(s.ctx, ttl)
 		if err == nil {
 			readers.Add(1)
-			time.Sleep(time.Millisecond) // so that others meet it
+			time.Sleep(time.Millisecond) // lets other callers contend
 			if n := writers.Load(); n > 0 {
-				s.Errorf("a reader beside %d writers", n)
+				s.Errorf("a reader overlaps with %d writers", n)
 			}
 			readers.Add(-1)
 		}
@@ -75,7 +75,7 @@ func readWriteExclusion(s *stage) {
 			writers.Add(1)
 			time.Sleep(time.Millisecond)
 			if r, w := readers.Load(), writers.Load(); r > 0 || w > 1 {
-				s.Errorf("a writer beside %d readers and %d writers", r, w-1)
+				s.Errorf("a writer overlaps with %d readers and %d other writers", r, w-1)
 			}
 			writers.Add(-1)
 		}
@@ -111,16 +111,16 @@ func waitingWriterIsNotPassed(s *stage) {
 	readA, readB := s.readWrite(a), s.readWrite(b)
 	reader := s.take(readA.AcquireRead)
 	writer := s.wait(b, readB.AcquireWrite)
-	s.refused("a reader past a waiting writer", readA.TryRead)
+	s.refused("a reader while a writer waits", readA.TryRead)
 	late := s.wait(a, readA.AcquireRead)
 	second := s.wait(b, readB.AcquireWrite)
 	s.release(reader)
 	w := await(s, "the writer", writer)
-	still(s, "a reader beside the writer", late)
-	s.refused("a reader beside the writer", readA.TryRead)
+	still(s, "a reader while a writer holds the key", late)
+	s.refused("a reader while a writer holds the key", readA.TryRead)
 	s.release(w)
 	r := await(s, "the reader behind the writer", late)
-	still(s, "a writer beside the reader", second)
+	still(s, "a writer while a reader holds the key", second)
 	s.release(r)
 	s.release(await(s, "the second writer", second))
 	s.free(a, "rw")
@@ -140,15 +140,14 @@ func readersEnterTogether(s *stage) {
 	for _, p := range waiting {
 		inside = append(inside, await(s, "one of the readers", p))
 	}
-	s.refused("a writer beside readers", s.readWrite(clients[1]).TryWrite)
+	s.refused("a writer while readers hold the key", s.readWrite(clients[1]).TryWrite)
 	for _, l := range inside {
 		s.release(l)
 	}
 	s.free(clients[0], "rw")
 }
 
-// Readers that come all the time, and leave no moment without a reader, do not
-// keep a writer out.
+// A continuous stream of overlapping readers does not starve a writer.
 func writerAmongManyReaders(s *stage) {
 	a, b := s.open(nil), s.open(nil)
 	if !a.Properties().FairQueue {
@@ -202,7 +201,7 @@ func deadReader(s *stage) {
 	s.wantTakeover(abandoned)
 	w := await(s, "the writer behind a dead reader", writer)
 	if err := abandoned.Err(); !errors.Is(err, dlm.ErrLost) {
-		s.Errorf("a writer entered while a reader was told: %v", err)
+		s.Errorf("a writer got the key while the dead reader's Err is %v, want ErrLost", err)
 	}
 	s.release(w)
 	s.free(c, "rw")
@@ -216,10 +215,10 @@ func readAgainBesideAWriter(s *stage) {
 	writer := s.wait(b, s.readWrite(b).AcquireWrite)
 	inner := s.take(owned("o", rw.AcquireRead))
 	if inner.Token != outer.Token || inner.Value != outer.Value {
-		s.Errorf("entered again with another lock: %v, %v", outer, inner)
+		s.Errorf("re-entry into %v returned a different lock: %v", outer, inner)
 	}
 	s.release(outer)
-	still(s, "the writer, beside a reader", writer)
+	still(s, "the writer, while a reader holds the key", writer)
 	s.release(inner)
 	s.release(await(s, "the writer", writer))
 	s.free(a, "rw")
@@ -236,7 +235,7 @@ func upgradeIsRefused(s *stage) {
 			l, err := owned(owner, write)(s.ctx, ttl)
 			up, ok := errors.AsType[*dlm.UpgradeError](err)
 			if !ok || up.Key != "rw" || up.Token != reading.Token || !errors.Is(err, dlm.ErrInvalid) {
-				s.Fatalf("an upgrade: %v, %v", l, err)
+				s.Fatalf("an upgrade returned %v, %v; want an UpgradeError", l, err)
 			}
 		}
 	}
@@ -258,10 +257,10 @@ func readWithinWrite(s *stage) {
 	write := s.take(owned("o", rw.AcquireWrite))
 	read := s.take(owned("o", rw.AcquireRead))
 	if read.Token != write.Token || read.Mode != dlm.Exclusive {
-		s.Errorf("reading within %v as %v (%v)", write, read, read.Mode)
+		s.Errorf("a read lock inside %v is %v (%v), want the same exclusive lock", write, read, read.Mode)
 	}
 	s.release(write)
-	s.refused("a reader beside a former writer", s.readWrite(b).TryRead)
+	s.refused("a reader while the writer's nested lock is held", s.readWrite(b).TryRead)
 	s.release(read)
 	s.release(s.take(s.readWrite(b).TryRead))
 	s.free(a, "rw")
@@ -277,7 +276,7 @@ func readWriteTokensRise(s *stage) {
 		}
 		l := s.take(enter)
 		if l.Token <= last {
-			s.Errorf("token %d (%v) after %d", l.Token, l.Mode, last)
+			s.Errorf("token %d (%v) is not above the previous token %d", l.Token, l.Mode, last)
 		}
 		last = l.Token
 		s.release(l)
@@ -295,7 +294,7 @@ func (s *stage) downgrades(c *client) bool {
 		s.Errorf("a downgrade on a store that has none: %v, %v", read, err)
 	}
 	if err := l.Err(); err != nil {
-		s.Errorf("the write lock after that: %v", err)
+		s.Errorf("the write lock ended after an unsupported downgrade: %v", err)
 	}
 	s.release(l)
 	return false
@@ -329,23 +328,23 @@ func downgradeLetsReadersIn(s *stage) {
 	s.over("the write lock", write.Done())
 	s.release(write) // which does nothing
 	s.release(await(s, "the first reader", first), await(s, "the second reader", second))
-	s.refused("a writer beside a reader", readA.TryWrite)
-	still(s, "the writer, beside a reader", writer)
+	s.refused("a writer while a reader holds the key", readA.TryWrite)
+	still(s, "the writer, while a reader holds the key", writer)
 	still(s, "the reader behind the writer", late)
 	s.release(read)
 	w := await(s, "the writer", writer)
-	still(s, "the reader, beside the writer", late)
+	still(s, "the reader, while a writer holds the key", late)
 	// Once more, by the client of the writer.
 	next := s.wait(b, readB.AcquireWrite)
 	read = s.downgrade(b, w)
 	s.release(await(s, "the reader at the head", late))
-	still(s, "the next writer, beside a reader", next)
+	still(s, "the next writer, while a reader holds the key", next)
 	s.release(read)
 	s.release(await(s, "the next writer", next))
 	s.free(a, "rw")
 }
 
-// Between the writing and the reading of one nobody else writes, however many ask.
+// No other writer runs between a write and the read after its downgrade.
 func downgradeHasNoGap(s *stage) {
 	const rounds = 8
 	clients := []*client{s.open(nil), s.open(nil)}
@@ -368,7 +367,7 @@ func downgradeHasNoGap(s *stage) {
 					before := written.Load()
 					time.Sleep(time.Millisecond)
 					if after := written.Load(); after != before {
-						s.Errorf("%d was written over %d beside a reader", after, before)
+						s.Errorf("the value changed to %d from %d under a read lock", after, before)
 					}
 					if err := l.Release(s.ctx); err != nil {
 						s.Error(err)
@@ -390,7 +389,7 @@ func downgradeHasNoGap(s *stage) {
 				}
 				time.Sleep(time.Millisecond)
 				if now := written.Load(); now != mine {
-					s.Errorf("%d was written over %d before its writer had read it", now, mine)
+					s.Errorf("the value changed to %d from %d during a downgrade", now, mine)
 				}
 				if err := l.Release(s.ctx); err != nil {
 					s.Error(err)
@@ -421,7 +420,7 @@ func downgradeOfAnOwner(s *stage) {
 	}
 	s.release(s.take(s.readWrite(b).TryRead))
 	s.release(read)
-	s.refused("a writer beside the owner, who reads", s.readWrite(b).TryWrite)
+	s.refused("a writer while the owner holds a read lock", s.readWrite(b).TryWrite)
 	s.release(again)
 	s.free(b, "rw")
 }

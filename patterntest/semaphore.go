@@ -53,7 +53,7 @@ func noMoreThanItsCapacity(s *stage) {
 	for range capacity {
 		held = append(held, s.take(s.semaphore(c, capacity).TryAcquire))
 	}
-	s.refused("one more than there are", s.semaphore(c, capacity).TryAcquire)
+	s.refused("a permit beyond the capacity", s.semaphore(c, capacity).TryAcquire)
 	for _, l := range held {
 		s.release(l)
 	}
@@ -71,9 +71,9 @@ func noMoreThanItsCapacity(s *stage) {
 						return
 					}
 					if n := inside.Add(1); n > capacity {
-						s.Errorf("%d inside, %d permits", n, capacity)
+						s.Errorf("%d callers hold a semaphore of %d permits", n, capacity)
 					}
-					time.Sleep(time.Millisecond) // so that others meet it
+					time.Sleep(time.Millisecond) // lets other callers contend
 					if err := l.Err(); err != nil {
 						s.Error(err)
 					}
@@ -101,14 +101,14 @@ func permitsInOrderOfArrival(s *stage) {
 	for i := range 5 {
 		waiting = append(waiting, s.wait([]*client{a, b}[i%2], sems[i%2].Acquire))
 	}
-	s.refused("past those who wait", sems[0].TryAcquire)
+	s.refused("a permit while others wait", sems[0].TryAcquire)
 	_ = giveUp(s, waiting[2])
 	waiting = append(waiting[:2], waiting[3:]...)
 	for i, p := range waiting {
 		s.release(inside[i])
 		inside = append(inside, await(s, "the next in the queue", p))
 		for _, later := range waiting[i+1:] {
-			still(s, "one further back", later)
+			still(s, "a later waiter", later)
 		}
 	}
 	s.release(inside[len(waiting)], inside[len(waiting)+1])
@@ -131,10 +131,10 @@ func permitOfTheDead(s *stage) {
 	}
 	s.wantTakeover(abandoned)
 	if err := abandoned.Err(); !errors.Is(err, dlm.ErrLost) {
-		s.Errorf("the permit was granted again while its holder was told: %v", err)
+		s.Errorf("the permit was granted again while its holder's Err is %v, want ErrLost", err)
 	}
 	if next.Token <= abandoned.Token {
-		s.Errorf("token %d after %d", next.Token, abandoned.Token)
+		s.Errorf("token %d is not above the previous token %d", next.Token, abandoned.Token)
 	}
 	s.refused("the live holder's permit", s.semaphore(c, 2).TryAcquire)
 	s.release(kept, next)
@@ -147,7 +147,7 @@ func (s *stage) disagrees(want, have int, a acquire) {
 	l, err := a(s.ctx, ttl)
 	limit, ok := errors.AsType[*dlm.LimitError](err)
 	if !ok || limit.Want != want || limit.Have != have || !errors.Is(err, dlm.ErrInvalid) {
-		s.Fatalf("capacity %d where %d is in force: %v, %v", want, have, l, err)
+		s.Fatalf("capacity %d on a semaphore of %d returned %v, %v; want a LimitError", want, have, l, err)
 	}
 }
 
@@ -160,7 +160,7 @@ func capacityDisagreement(s *stage) {
 		s.disagrees(other, 3, sem.Acquire)
 		s.disagrees(other, 3, sem.TryAcquire)
 	}
-	// Nobody was hurt.
+	// The refused requests changed nothing.
 	same := s.take(s.semaphore(b, 3).TryAcquire)
 	s.release(held, same)
 	s.free(b, "s")
@@ -170,7 +170,7 @@ func resize(s *stage) {
 	a, b := s.open(nil), s.open(nil)
 	old := 5
 	if a.Properties().Resize {
-		old = 1 // which is not replaced while it is in force
+		old = 1 // a capacity of 1 cannot be changed while in use
 	}
 	former, two := s.semaphore(a, old), s.semaphore(b, 2)
 	held := s.take(former.Acquire)
@@ -179,14 +179,14 @@ func resize(s *stage) {
 		select {
 		case <-b.failed: // it has seen the disagreement
 		case <-s.ctx.Done():
-			s.Fatal("Resize did not ask")
+			s.Fatal("timed out waiting for the first attempt of Resize")
 		}
-		still(s, "while the old capacity is in force", p)
+		still(s, "Resize while the old capacity is in use", p)
 		return p
 	}
 	err := giveUp(s, try())
 	if limit, ok := errors.AsType[*dlm.LimitError](err); !ok || limit.Have != old {
-		s.Errorf("the error does not say what stood in the way: %v", err)
+		s.Errorf("the cancelled Resize returned %v, want a LimitError with the old capacity", err)
 	}
 	p := try()
 	s.release(held)
@@ -208,19 +208,19 @@ func resizeInUse(s *stage) {
 	first, second := s.take(two.Acquire), s.take(two.Acquire)
 	next, last := s.wait(a, two.Acquire), s.wait(a, two.Acquire)
 	p := s.wait(b, three.Resize)
-	third := await(s, "a waiter that there is room for now", next)
+	third := await(s, "a waiter's permit after the capacity was raised", next)
 	s.disagrees(2, 3, two.Acquire)
-	s.refused("past those who wait", three.TryAcquire)
-	still(s, "the one behind it", last)
+	s.refused("a permit while others wait", three.TryAcquire)
+	still(s, "the second waiter", last)
 	s.release(first)
 	fourth := await(s, "the next waiter", last)
-	still(s, "the one who made room", p)
+	still(s, "the caller of Resize", p)
 	s.release(second)
-	s.release(await(s, "the one who made room", p), third, fourth)
+	s.release(await(s, "the caller of Resize", p), third, fourth)
 	s.free(a, "s")
 }
 
-// capacityChangesUnderLoad changes the capacity while there is always somebody inside.
+// capacityChangesUnderLoad resizes a semaphore that always has holders.
 func capacityChangesUnderLoad(s *stage) {
 	const rounds = 6
 	workers := longtest.Pick(20, 50)
@@ -247,10 +247,10 @@ func capacityChangesUnderLoad(s *stage) {
 					return
 				}
 				if n, most := inside.Add(1), max(before, limit.Load()); n > most {
-					s.Errorf("%d inside, %d permits", n, most)
+					s.Errorf("%d callers hold a semaphore of %d permits", n, most)
 				}
 				entered.Add(1)
-				time.Sleep(time.Millisecond) // so that others meet it
+				time.Sleep(time.Millisecond) // lets other callers contend
 				inside.Add(-1)
 				if err := l.Release(s.ctx); err != nil {
 					s.Error(err)
@@ -268,10 +268,10 @@ func capacityChangesUnderLoad(s *stage) {
 		capacity.Store(next)
 		l, err := s.semaphore(clients[0], int(next)).Resize(s.ctx, ttl)
 		if err != nil {
-			s.Errorf("to a capacity of %d: %v", next, err)
+			s.Errorf("Resize to %d: %v", next, err)
 			break
 		}
-		limit.Store(next) // who has resized came in last
+		limit.Store(next) // all earlier holders were admitted before this one
 		s.release(l)
 	}
 	group.Wait()
@@ -320,7 +320,7 @@ func cancelledPermitWaiters(s *stage) {
 	}
 	for _, p := range waiting {
 		if err := giveUp(s, p); !errors.Is(err, dlm.ErrHeld) {
-			s.Errorf("the error does not say why it waited: %v", err)
+			s.Errorf("the cancelled call returned %v, want a match for ErrHeld", err)
 		}
 	}
 	s.release(held)
@@ -337,13 +337,13 @@ func permitReentry(s *stage) {
 	outer := s.take(as(sem.Acquire))
 	inner := s.take(as(sem.TryAcquire))
 	if inner.Token != outer.Token || inner.Value != outer.Value {
-		s.Errorf("entered again with another permit: %v, %v", outer, inner)
+		s.Errorf("re-entry into %v returned a different permit: %v", outer, inner)
 	}
 	s.disagrees(3, 2, as(s.semaphore(c, 3).Acquire))
-	other := s.take(sem.TryAcquire) // so the owner has but one
+	other := s.take(sem.TryAcquire) // the owner uses only one permit
 	s.refused("a third permit", sem.TryAcquire)
 	s.release(outer)
-	s.refused("while the owner is still inside", sem.TryAcquire)
+	s.refused("a permit while the owner's nested permit is held", sem.TryAcquire)
 	s.release(inner)
 	s.release(s.take(sem.TryAcquire), other)
 	s.free(c, "s")
@@ -356,7 +356,7 @@ func permitTokensRise(s *stage) {
 		sem := s.semaphore([]*client{a, b}[i%2], 3)
 		l := s.take(sem.Acquire)
 		if l.Token <= last {
-			s.Errorf("token %d after %d", l.Token, last)
+			s.Errorf("token %d is not above the previous token %d", l.Token, last)
 		}
 		last = l.Token
 		if i%3 != 0 {

@@ -16,11 +16,10 @@ import (
 const (
 	// ttl is for locks that do not expire during a case.
 	ttl = time.Minute
-	// patience is for waits that only a fault makes long.
+	// patience is the timeout that ends a hung case.
 	patience = time.Minute
-	// lapse is the TTL that cases wait to run out. Cases do not wait for the longer
-	// ones of some stores: package drivertest, which can kill a client, checks that
-	// the dead lose what they hold there.
+	// lapse is the TTL that cases wait to expire. On stores with a longer minimum,
+	// package drivertest checks expiry instead.
 	lapse = 2 * time.Second
 	// pollJitter is the most that a waiter adds to a pause before it polls.
 	pollJitter = 5 * time.Millisecond
@@ -69,7 +68,7 @@ func runIfSupported(t *testing.T, cfg *Config, cases []testCase, probe func(*sta
 	}
 }
 
-// stage is what one case runs on.
+// stage is the environment of one case.
 type stage struct {
 	*testing.T
 	ctx        context.Context // ends with the case, or when patience does
@@ -78,8 +77,7 @@ type stage struct {
 	virtual    bool
 	// poll is the longest pause between a waiter's requests, or 0 if waiters are notified.
 	poll time.Duration
-	// unsure says that a machine too busy to withdraw something in time has left
-	// that to the background.
+	// unsure reports that a withdrawal timed out and continues in the background.
 	unsure bool
 }
 
@@ -177,7 +175,7 @@ func (s *stage) refused(what string, try acquire) {
 	s.Helper()
 	l, err := try(s.ctx, ttl)
 	if err == nil {
-		s.Fatalf("%s: granted, as %v", what, l)
+		s.Fatalf("%s: got the lock %v, want a conflict", what, l)
 	}
 	if _, ok := errors.AsType[*dlm.LockConflictError](err); !ok || !errors.Is(err, dlm.ErrHeld) {
 		s.Fatalf("%s: %v, want a conflict", what, err)
@@ -211,9 +209,9 @@ func queue[T any](s *stage, c *client, f func(ctx context.Context) (T, error)) *
 	select {
 	case <-c.waits:
 	case <-p.done:
-		s.Fatalf("did not wait: %v, %v", p.lock, p.err)
+		s.Fatalf("the call returned %v, %v; want it to wait", p.lock, p.err)
 	case <-s.ctx.Done():
-		s.Fatal("got no place in the queue")
+		s.Fatal("timed out waiting for the caller to join the queue")
 	}
 	return p
 }
@@ -240,13 +238,13 @@ func giveUp[T any](s *stage, p *pending[T]) error {
 	p.cancel()
 	s.over("a cancelled acquisition", p.done)
 	if !errors.Is(p.err, context.Canceled) {
-		s.Fatalf("cancelled: %v, %v", p.lock, p.err)
+		s.Fatalf("the cancelled call returned %v, %v; want context.Canceled", p.lock, p.err)
 	}
 	s.note(p.err)
 	return p.err
 }
 
-// note takes note of the error of an acquisition that must leave nothing behind.
+// note records whether a failed acquisition left its withdrawal to the background.
 func (s *stage) note(err error) {
 	s.unsure = s.unsure || !s.virtual && errors.Is(err, dlm.ErrIndeterminate)
 }
@@ -296,7 +294,7 @@ func still[T any](s *stage, what string, p *pending[T]) {
 	}
 	select {
 	case <-p.done:
-		s.Fatalf("%s: over already, with %v, %v", what, p.lock, p.err)
+		s.Fatalf("%s: the call returned %v, %v; want it to keep waiting", what, p.lock, p.err)
 	default:
 	}
 }
@@ -305,7 +303,7 @@ func still[T any](s *stage, what string, p *pending[T]) {
 func (s *stage) free(c *client, keys ...string) {
 	s.Helper()
 	try := c.TryLock
-	ctx, cancel := context.WithTimeout(s.ctx, ttl/4) // what is left behind lasts longer
+	ctx, cancel := context.WithTimeout(s.ctx, ttl/4) // shorter than any leftover lease
 	defer cancel()
 	if s.unsure {
 		try = c.AcquireLock
@@ -313,18 +311,18 @@ func (s *stage) free(c *client, keys ...string) {
 	for _, key := range keys {
 		l, err := try(ctx, key, ttl)
 		if err != nil {
-			s.Fatalf("left behind on %q: %v", key, err)
+			s.Fatalf("key %q is not free: %v", key, err)
 		}
 		s.release(l)
 	}
 }
 
-// lapses says whether the client's store grants locks for a lapse.
+// lapses reports whether the store grants a TTL as short as lapse.
 func (s *stage) lapses(c *client) bool {
 	s.Helper()
 	floor := c.Properties().MinTTL
 	if floor > lapse {
-		s.Logf("not waited for the end of a TTL of %v", floor)
+		s.Logf("not checked: the store's minimum TTL of %v is too long to wait for", floor)
 	}
 	return floor <= lapse
 }

@@ -14,8 +14,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 )
 
-// The ways for a backend to be wrong. Each function returns what is done to
-// the backends of one store.
+// Each function below returns a wrapper that adds one bug to the backends of a store.
 
 type wrapper = func(driver.Backend) driver.Backend
 
@@ -137,9 +136,8 @@ func (l *ledger) sweep(b driver.Backend, key string) {
 	}
 }
 
-// booked is a backend all of whose calls the ledger knows. before is called
-// before each of them; then those of the hooks that are not nil take their
-// place. l.mu is held in all of them.
+// booked records all calls in the ledger. It calls before and then the hook, or b's
+// method if the hook is nil. l.mu is held during both.
 func booked(l *ledger, b driver.Backend, before func(key string), h Hooks) driver.Backend {
 	if before == nil {
 		before = func(string) {}
@@ -1754,8 +1752,8 @@ func allNameless(ctx context.Context, b driver.Backend, reqs []driver.Request) (
 
 // --- deadlocks ---
 
-// search takes the place of the store's own search for deadlocks. The zero value
-// is right, each field a way to be wrong.
+// search replaces the store's deadlock detection. The zero value is correct, and each
+// field adds a bug.
 type search struct {
 	never        bool // nothing is found
 	first        bool // refreshed tickets are no occasion

@@ -13,7 +13,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 )
 
-// breakage is one way to be wrong, and the cases that must find it out.
+// breakage is a deliberate bug, and the cases that must detect it.
 type breakage struct {
 	name string
 	// wrap makes what breaks the backends of one store.
@@ -522,7 +522,7 @@ func coreRenewsWithoutEnd(b driver.Backend, cfg *dlm.LockConfig) (manager, error
 	return c, err
 }
 
-// coreWorksOn closes itself, and asks the backend all the same.
+// coreWorksOn keeps calling the backend after Close.
 func coreWorksOn(b driver.Backend, cfg *dlm.LockConfig) (manager, error) {
 	c, err := newChanged(b, cfg)
 	c.acquire = func(ctx context.Context, key string, ttl time.Duration, opts *dlm.AcquireOptions) (*dlm.Lock, error) {
@@ -607,9 +607,8 @@ func (b *breakage) harness(t testing.TB) *Harness {
 	return h
 }
 
-// TestBrokenBackends checks that the suite finds out what is broken on purpose:
-// each breakage must be found by the cases that it names, and each case must
-// find at least one.
+// TestBrokenBackends checks that each breakage fails the cases that it names, and
+// that each case detects at least one breakage.
 func TestBrokenBackends(t *testing.T) {
 	cases := make(map[string]Case)
 	var names []string

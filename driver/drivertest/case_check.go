@@ -9,7 +9,7 @@ import (
 
 var checkCases = []Case{{
 	Name: "Backend/CheckTellsWhatToChange", Guarantee: "the contract of Checker",
-	Why: "a check that is silent, or that takes locks away, is worse than none",
+	Why: "operators need findings that they can act on, from a check that does not disturb locks",
 	run: checkTellsWhatToChange,
 }}
 
@@ -17,7 +17,7 @@ func checkTellsWhatToChange(e *env) {
 	cl := e.open()
 	checker, ok := driver.As[driver.Checker](cl.backend)
 	if !ok {
-		return // package dlm says that there is nothing to check
+		return // the backend has no checks
 	}
 	held := cl.grant(driver.Request{Key: "k", Owner: "a", TTL: e.long})
 	for range 2 {
@@ -26,14 +26,14 @@ func checkTellsWhatToChange(e *env) {
 			e.fatalf("Check: %w", err)
 		}
 		if len(findings) == 0 {
-			e.fatalf("Check found nothing, not even what is as it should be")
+			e.fatalf("Check returned no findings; passed checks must be reported too")
 		}
 		for _, f := range findings {
 			if f.Check == "" || f.Detail == "" || f.Severity > driver.SeverityCritical {
-				e.fatalf("a finding says too little: %+v", f)
+				e.fatalf("a finding lacks Check, Detail or a valid Severity: %+v", f)
 			}
 			if f.Severity >= driver.SeverityWarning && f.Fix == "" {
-				e.fatalf("a finding does not say what to change: %+v", f)
+				e.fatalf("a warning or critical finding has no Fix: %+v", f)
 			}
 		}
 	}
@@ -44,7 +44,7 @@ func checkTellsWhatToChange(e *env) {
 			e.fatalf("List: %w", err)
 		}
 		for _, info := range keys {
-			e.fatalf("Check left %+v", info)
+			e.fatalf("Check left a lock behind: %+v", info)
 		}
 	}
 	ctx, cancel := context.WithCancel(context.Background())

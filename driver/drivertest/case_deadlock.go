@@ -16,73 +16,73 @@ import (
 var deadlockCases = []Case{
 	{
 		Name: "Backend/CrossingIsRefused", Guarantee: "the contract of DeadlockError, cleanup after a failed acquisition",
-		Why: "two who wait for each other's key would wait until a context ends, and everybody behind them",
+		Why: "two parties that each wait for the other's key would block until a timeout",
 		run: crossingIsRefused,
 	},
 	{
 		Name: "Backend/CircleOfThreeIsRefused", Guarantee: "the contract of DeadlockError",
-		Why: "circles are seldom as short as two",
+		Why: "a wait-for cycle can have more than two parties",
 		run: circleOfThreeIsRefused,
 	},
 	{
 		Name: "Backend/CircleThroughTheQueueIsRefused", Guarantee: "the contract of DeadlockError, queue order",
-		Why: "who is before us in the queue is waited for as much as who holds the key",
+		Why: "a reader also waits for a writer that is queued ahead of it",
 		run: circleThroughTheQueueIsRefused,
 	},
 	{
 		Name: "Backend/CircleThroughSeveralKeysIsRefused", Guarantee: "the contract of DeadlockError and MultiAcquirer",
-		Why: "who took several keys in one step is waited for as much as who took one",
+		Why: "grants made by AcquireAll can be part of a deadlock",
 		run: circleThroughSeveralKeysIsRefused,
 	},
 	{
 		Name: "Backend/OnlyTheYoungestIsRefused", Guarantee: "the contract of DeadlockError",
-		Why: "if everybody in a circle is refused, all give up what one would have got",
+		Why: "refusing one request resolves a deadlock; refusing more aborts work needlessly",
 		run: onlyTheYoungestIsRefused,
 	},
 	{
 		Name: "Backend/RefusalOfACircleWakes", Guarantee: "the contract of DeadlockError and Notifier",
-		Why: "who stood behind the one that was refused would go on waiting for a key that he may have",
+		Why: "a waiter behind the refused request would not learn that it has the key",
 		run: refusalOfACircleWakes,
 	},
 	{
 		Name: "Backend/WaitWithoutACircle", Guarantee: "the contract of DeadlockError",
-		Why: "work would be given up that only had to wait",
+		Why: "a false deadlock aborts work that only had to wait",
 		run: waitWithoutACircle,
 	},
 	{
 		Name: "Backend/ReadersDoNotWaitForReaders", Guarantee: "the contract of DeadlockError, read-write locking",
-		Why: "readers enter together, so one that waits is not in the way of another",
+		Why: "readers share a key, so they cannot block each other",
 		run: readersDoNotWaitForReaders,
 	},
 	{
 		Name: "Backend/WhatIsOverMakesNoCircle", Guarantee: "the contract of DeadlockError",
-		Why: "a dead owner's grant ends by itself, and so does the wait for it",
+		Why: "an expired grant or lapsed ticket blocks nobody",
 		run: whatIsOverMakesNoCircle,
 	},
 	{
 		Name: "Backend/PermitsMakeNoCircle", Guarantee: "the contract of DeadlockError, semaphore limits",
-		Why: "another holder may give a permit back",
+		Why: "any other holder of the semaphore can release a permit",
 		run: permitsMakeNoCircle,
 	},
 	{
 		Name: "Backend/WithoutAPartyNoDeadlock", Guarantee: "the contract of Request.Party",
-		Why: "acquisitions that have nothing to do with each other are no circle",
+		Why: "unrelated acquisitions would be reported as a deadlock",
 		run: withoutAPartyNoDeadlock,
 	},
 	{
 		Name: "Backend/EveryCircleIsResolved", Guarantee: "the contract of DeadlockError, mutual exclusion, cleanup after a failed acquisition",
-		Why: "what two steps at the same time did not see of each other must be found later",
+		Why: "a cycle that concurrent calls missed must be found on a later refresh",
 		run: everyCircleIsResolved,
 	},
 	{
 		Name: "Manager/DeadlockIsTold", Guarantee: "the contract of ErrDeadlock, cleanup after a failed acquisition",
-		Why: "the caller must learn that it is its turn to give way, and to whom",
+		Why: "the caller must learn that it has to release its locks, and which requests are in the cycle",
 		run: deadlockIsTold,
 	},
 }
 
-// deadlocks says whether the backend detects them. If not, it checks that it
-// ignores parties.
+// deadlocks reports whether the backend detects deadlocks. If not, it checks that the
+// backend ignores parties.
 func (e *env) deadlocks() bool {
 	if e.props.Deadlocks {
 		return true
@@ -96,7 +96,7 @@ func (e *env) deadlocks() bool {
 	return false
 }
 
-// cross is parties, each with a client of its own, that take keys.
+// cross builds wait-for graphs. Each party has its own client.
 type cross struct {
 	*env
 	clients map[string]*client
@@ -115,7 +115,8 @@ func (c *cross) client(party string) *client {
 	return c.clients[party]
 }
 
-// request is the party's for a key. One whose name begins with "-" has no party.
+// request returns a party's request for a key. If the name begins with "-",
+// Request.Party is empty.
 func (c *cross) request(party, key string, change ...func(*driver.Request)) driver.Request {
 	req := driver.Request{Key: key, Owner: party + "." + key}
 	if party[0] != '-' {
@@ -152,8 +153,8 @@ func (c *cross) wait(party, key string, change ...func(*driver.Request)) *driver
 	return c.client(party).enqueue(req)
 }
 
-// refused takes or refreshes a ticket, must be refused for a circle of these owners,
-// and must then have nothing.
+// refused checks that the party's request fails with a cycle of these owners, and
+// leaves no ticket.
 func (c *cross) refused(party, key string, circle ...string) {
 	req := c.request(party, key)
 	req.Enqueue = true
@@ -166,23 +167,23 @@ func (c *cross) refused(party, key string, circle ...string) {
 	var got []string
 	for _, w := range deadlock.Circle {
 		if _, of, _ := strings.Cut(w.Owner, "."); of != w.Key {
-			c.fatalf("the circle has %q waiting for %q: %w", w.Owner, w.Key, err)
+			c.fatalf("the cycle lists the owner %q with the wrong key %q: %w", w.Owner, w.Key, err)
 		}
 		got = append(got, w.Owner)
 	}
 	if !slices.Equal(got, circle) {
-		c.fatalf("the circle is %q, want %q", got, circle)
+		c.fatalf("the cycle is %q, want %q", got, circle)
 	}
 	if info, ok := c.client(party).inspect(key); ok {
 		for _, w := range info.Waiters {
 			if w.Owner == req.Owner {
-				c.fatalf("the ticket of %q is left: %+v", req.Owner, info)
+				c.fatalf("the ticket of %q remains after a DeadlockError: %+v", req.Owner, info)
 			}
 		}
 	}
 }
 
-// end withdraws all that wait, and gives everything back.
+// end withdraws all tickets and releases all grants.
 func (c *cross) end() {
 	for owner := range c.waiting {
 		party, key, _ := strings.Cut(owner, ".")
@@ -202,18 +203,18 @@ func crossingIsRefused(e *env) {
 	c.hold("a", "k1")
 	c.hold("b", "k2")
 	c.wait("a", "k2")
-	for range 2 { // it gets the same answer if it begins anew without having given way
+	for range 2 { // retrying without releasing fails again
 		c.refused("b", "k1", "b.k1", "a.k2")
-		c.wait("a", "k2") // the other goes on
+		c.wait("a", "k2") // the other party keeps waiting
 	}
 	// A request that does not wait is no part of a circle.
 	c.client("b").refuse(c.request("b", "k1"))
 	c.wait("-x", "k1")
 	c.drop("b", "k2")
 	c.hold("a", "k2")
-	// Now that b has given way, it may wait.
+	// b has released its key, so it may wait.
 	if held := c.wait("b", "k1"); held.Position != 2 && e.props.FairQueue {
-		e.fatalf("place %d, want 2", held.Position)
+		e.fatalf("queue position is %d, want 2", held.Position)
 	}
 	c.drop("a", "k2")
 	c.drop("a", "k1")
@@ -234,7 +235,7 @@ func circleOfThreeIsRefused(e *env) {
 	c.hold("c", "k3")
 	c.hold("d", "k4")
 	c.wait("a", "k2")
-	c.wait("d", "k2") // waits for one of them, which is no matter
+	c.wait("d", "k2") // d is not part of the first cycle
 	c.wait("c", "k1")
 	c.wait("-x", "k3")
 	c.refused("b", "k3", "b.k3", "c.k1", "a.k2")
@@ -291,8 +292,7 @@ func onlyTheYoungestIsRefused(e *env) {
 	c.wait("a", "k1")
 	c.wait("b", "k1")
 	c.wait("a", "k2")
-	// The circle is closed as a, which asks for both keys at the same time, gets the
-	// first of them.
+	// a waits for both keys. The hand-over of k1 to a closes the cycle.
 	c.drop("-x", "k1")
 	c.hold("a", "k1")
 	c.wait("b", "k1")
@@ -300,7 +300,7 @@ func onlyTheYoungestIsRefused(e *env) {
 	c.refused("a", "k2", "a.k2", "b.k1")
 	c.wait("b", "k1")
 	if e.props.SharedMode {
-		c.hold("-late", "k2", mode) // nobody is in the way any more
+		c.hold("-late", "k2", mode) // no writer is ahead any more
 	}
 	c.end()
 }
@@ -319,7 +319,7 @@ func refusalOfACircleWakes(e *env) {
 	c.drop("-x", "k1")
 	c.hold("a", "k1")
 	c.wait("b", "k1")
-	// A reader beside b, if a were not in between.
+	// This reader could share k2 with b, but a is queued ahead of it.
 	reader := c.request("-late", "k2", shared)
 	reader.Manager = "m"
 	ticket := cl.enqueue(reader)
@@ -337,8 +337,7 @@ func waitWithoutACircle(e *env) {
 	for i, p := range parties {
 		c.hold(p, fmt.Sprint("k", i))
 	}
-	// Each waits for the one before it; several wait for the same; two ways lead
-	// to the same.
+	// The waiters form a chain and several branches, but no cycle.
 	for range 3 {
 		for i, p := range parties[1:] {
 			c.wait(p, fmt.Sprint("k", i))
@@ -364,7 +363,8 @@ func readersDoNotWaitForReaders(e *env) {
 	c.wait("q", "k", shared)
 	c.wait("p", "k", shared)
 	c.end()
-	// Nor for one who reads already, when a writer without a party is between them.
+	// A queued reader does not wait for a reading holder either, if the writer between
+	// them has no party.
 	c = newCross(e)
 	c.hold("q", "k", shared)
 	c.hold("p", "k2")
@@ -378,7 +378,7 @@ func whatIsOverMakesNoCircle(e *env) {
 	if !e.deadlocks() {
 		return
 	}
-	// The grant has run out when its owner comes to wait.
+	// a's grant expires before a starts to wait.
 	if !e.props.SessionLeases {
 		c := newCross(e)
 		c.hold("b", "k2")
@@ -417,7 +417,7 @@ func permitsMakeNoCircle(e *env) {
 	c.wait("b", "k1", permit)
 	c.wait("a", "k2")
 	c.end()
-	// Nor if the one who asks last is the one that wants a permit.
+	// The same, with the permit requested last.
 	c = newCross(e)
 	c.hold("a", "k1", permit)
 	c.hold("c", "k1", permit)
@@ -440,7 +440,7 @@ func withoutAPartyNoDeadlock(e *env) {
 		c.wait(names[1], "k1")
 		c.end()
 	}
-	// Who takes a key without a party does not stand for the party that had it before.
+	// A holder without a party must not inherit the previous holder's party.
 	c := newCross(e)
 	c.hold("a", "k1")
 	c.drop("a", "k1")
@@ -461,7 +461,7 @@ func withoutAPartyNoDeadlock(e *env) {
 		c.wait("b", keys[1])
 		c.end()
 	}
-	// A party is not in its own way.
+	// A party does not deadlock with itself.
 	c = newCross(e)
 	c.hold("a", "k1")
 	again := c.request("a", "k1")
@@ -504,8 +504,8 @@ func everyCircleIsResolved(e *env) {
 	}
 }
 
-// both takes two keys for a party, and gives them back. It returns false if that
-// would have been a deadlock.
+// both acquires two keys for a party and releases them. It returns false after a
+// DeadlockError.
 func (e *env) both(cl *client, party, first, second string) bool {
 	var leases []driver.Lease
 	defer func() {
@@ -520,12 +520,12 @@ func (e *env) both(cl *client, party, first, second string) bool {
 			lease, err := cl.acquireSurely(req)
 			if err == nil {
 				leases = append(leases, lease)
-				time.Sleep(rand.N(time.Millisecond)) // others take their first ones
+				time.Sleep(rand.N(time.Millisecond)) // lets other parties take their first key
 				break
 			}
 			if errors.Is(err, driver.ErrDeadlock) {
 				if len(leases) == 0 {
-					e.fatalf("%q holds nothing, and is said to be in a circle: %w", party, err)
+					e.fatalf("%q got a DeadlockError although it holds no key: %w", party, err)
 				}
 				return false
 			}
@@ -562,18 +562,18 @@ func deadlockIsTold(e *env) {
 	l, err := lock(b, "k1")
 	deadlock, ok := errors.AsType[*dlm.DeadlockError](err)
 	if l != nil || !ok || !errors.Is(err, dlm.ErrDeadlock) || errors.Is(err, dlm.ErrHeld) || errors.Is(err, dlm.ErrIndeterminate) {
-		e.fatalf("%v, %w, want a DeadlockError alone", l, err)
+		e.fatalf("AcquireLock returned %v, %w; want only a DeadlockError", l, err)
 	}
 	if c := deadlock.Circle; len(c) != 2 || c[0].Key != "k1" || c[1].Key != "k2" || c[0].Owner == "" || c[0].Owner == c[1].Owner {
-		e.fatalf("the circle is %+v", deadlock.Circle)
+		e.fatalf("the cycle is %+v, want the requests for k1 and k2", deadlock.Circle)
 	}
 	if second.Err() != nil {
-		e.fatalf("the lock that is held has ended: %w", second.Err())
+		e.fatalf("a DeadlockError ended a lock that the caller holds: %w", second.Err())
 	}
 	b.unlock(second)
-	l = awaitGrant(e, got, "the lock for which the other has given way")
+	l = awaitGrant(e, got, "the lock that the refused party released")
 	if l.Value != deadlock.Circle[1].Owner {
-		e.fatalf("the circle has %q waiting, it is %q", deadlock.Circle[1].Owner, l.Value)
+		e.fatalf("the cycle names the waiter %q, want %q", deadlock.Circle[1].Owner, l.Value)
 	}
 	a.unlock(l)
 	a.unlock(first)

@@ -14,37 +14,37 @@ import (
 var downgradeCases = []Case{
 	{
 		Name: "Backend/StepsAreThereAsPropertiesSay", Guarantee: "the contract of Properties",
-		Why: "users plan by the properties; package dlm does not use a step that they do not name",
+		Why: "package dlm uses only the optional interfaces that Properties reports",
 		run: stepsAreThereAsPropertiesSay,
 	},
 	{
 		Name: "Backend/DowngradeLetsReadersIn", Guarantee: "mutual exclusion, queue order, the contract of Downgrader",
-		Why: "a writer that becomes a reader must not keep readers out, nor let a writer in, nor change the order of those who wait",
+		Why: "a downgrade must admit readers, exclude writers and keep the queue order",
 		run: downgradeLetsReadersIn,
 	},
 	{
 		Name: "Backend/DowngradeWakesReaders", Guarantee: "the contract of Downgrader and Notifier",
-		Why: "a reader that is let in and not told of it comes late",
+		Why: "a reader that is admitted without a notification waits for its next poll",
 		run: downgradeWakesReaders,
 	},
 	{
 		Name: "Backend/DowngradeIsOneGrant", Guarantee: "rising tokens, the contract of Downgrader",
-		Why: "with another token or less time the holder would be taken for stale while it works",
+		Why: "the holder still relies on its token and its deadline",
 		run: downgradeIsOneGrant,
 	},
 	{
 		Name: "Backend/DowngradeActsOnItsOwn", Guarantee: "ownership, the contract of Downgrader",
-		Why: "a downgrade that arrives late would let readers in beside another writer",
+		Why: "a delayed downgrade would admit readers while another writer holds the key",
 		run: downgradeActsOnItsOwn,
 	},
 	{
 		Name: "Backend/DowngradeIsRepeatable", Guarantee: "the contract of Downgrader",
-		Why: "core repeats an unanswered downgrade, and requests can be delayed on their way",
+		Why: "package dlm repeats a downgrade whose response was lost, and requests can be delayed",
 		run: downgradeIsRepeatable,
 	},
 	{
 		Name: "Backend/DowngradeStorm", Guarantee: "mutual exclusion, rising tokens",
-		Why: "a gap of a microsecond is found by the thousandth caller",
+		Why: "a short gap in a downgrade shows only under load",
 		run: downgradeStorm,
 	},
 }
@@ -52,12 +52,12 @@ var downgradeCases = []Case{
 var managerDowngradeCases = []Case{
 	{
 		Name: "Manager/DowngradeHasNoGap", Guarantee: "mutual exclusion, queue order",
-		Why: "what was written could be overwritten before its writer has read it",
+		Why: "another writer could overwrite the data before its writer has read it",
 		run: managerDowngradeHasNoGap,
 	},
 	{
 		Name: "Manager/UnansweredDowngrade", Guarantee: "cleanup after a failed acquisition, ownership",
-		Why: "a writer whose downgrade got lost would go on writing beside readers, or keep them out for ever",
+		Why: "after a failed downgrade, the holder would keep writing next to readers, or block them",
 		run: unansweredDowngrade,
 	},
 }
@@ -73,15 +73,15 @@ func stepsAreThereAsPropertiesSay(e *env) {
 			p.Downgrade, p.MultiAcquire, p.Resize, down, multi, resize)
 	}
 	if p.Resize && !p.Permits {
-		e.fatalf("there are limits that can be changed, but no permits")
+		e.fatalf("Properties.Resize is set without Permits")
 	}
 	if p.Downgrade && !p.SharedMode {
-		e.fatalf("there is a downgrade to a mode that there is not")
+		e.fatalf("Properties.Downgrade is set without SharedMode")
 	}
 }
 
-// downgrades says whether the backend has a downgrade. If not, it checks that a
-// manager refuses without asking.
+// downgrades reports whether the backend supports Downgrade. If not, it checks that a
+// manager rejects the call without contacting the store.
 func (e *env) downgrades() bool {
 	if e.props.Downgrade || !e.props.SharedMode {
 		return e.props.Downgrade
@@ -136,7 +136,7 @@ func downgradeLetsReadersIn(e *env) {
 	b.enqueue(second)
 	b.enqueue(shared("late"))
 	a.mustDowngrade(lease)
-	// Whether they ask in order or not.
+	// The order in which the waiters poll must not matter.
 	if e.props.FairQueue {
 		b.enqueue(shared("late"))
 		b.enqueue(second)
@@ -145,7 +145,7 @@ func downgradeLetsReadersIn(e *env) {
 	r2 := a.wait(shared("r2"))
 	r1 := b.wait(shared("r1"))
 	if e.props.FairQueue && (r1.Token <= lease.Token || r2.Token <= lease.Token) {
-		e.fatalf("readers have the tokens %d and %d, the writer that let them in %d", r1.Token, r2.Token, lease.Token)
+		e.fatalf("the readers' tokens %d and %d are not above the writer's token %d", r1.Token, r2.Token, lease.Token)
 	}
 	b.enqueue(second)
 	for _, l := range []driver.Lease{r1, r2} {
@@ -156,7 +156,7 @@ func downgradeLetsReadersIn(e *env) {
 	b.mustRelease(b.wait(second))
 	b.mustRelease(b.wait(shared("late")))
 
-	// A writer at the head goes on waiting, and all behind it.
+	// A writer at the head keeps waiting, and so do the readers behind it.
 	lease = a.grant(driver.Request{Key: "k", Owner: "w"})
 	b.enqueue(second)
 	b.enqueue(shared("late"))
@@ -188,7 +188,7 @@ func downgradeWakesReaders(e *env) {
 		owner := m.event(n + 1).Lease.Owner
 		held, ok := readers[owner]
 		if !ok {
-			e.fatalf("%q was told of a downgrade that does not let it in, or twice", owner)
+			e.fatalf("%q got an unexpected or duplicate event after a downgrade", owner)
 		}
 		delete(readers, owner)
 		event := m.wake(n+1, "k", owner, held)
@@ -208,10 +208,10 @@ func downgradeIsOneGrant(e *env) {
 	lease := a.grant(driver.Request{Key: "k", Owner: "w"})
 	a.mustDowngrade(lease)
 	if renewed := a.mustExtend(lease, e.long); renewed.Token != lease.Token {
-		e.fatalf("renewed with token %d, granted with %d", renewed.Token, lease.Token)
+		e.fatalf("Extend returned token %d, want %d", renewed.Token, lease.Token)
 	}
 	if again := a.grant(shared); again.Token != lease.Token {
-		e.fatalf("asked for again, the grant has token %d, and had %d", again.Token, lease.Token)
+		e.fatalf("a repeated Acquire returned token %d, want %d", again.Token, lease.Token)
 	}
 	if info, ok := b.inspect("k"); ok && (len(info.Holders) != 1 || info.Holders[0].Remaining < e.long/2 && !e.props.SessionLeases) {
 		e.fatalf("after a downgrade the holders are %+v", info.Holders)
@@ -221,7 +221,7 @@ func downgradeIsOneGrant(e *env) {
 	if e.props.SessionLeases {
 		return
 	}
-	// It ends when it would have, not before and not after.
+	// A downgrade does not change the expiry.
 	asked := time.Now()
 	ttl := 2 * e.unit
 	lease = a.grant(driver.Request{Key: "k", Owner: "w", TTL: ttl})
@@ -253,11 +253,11 @@ func downgradeActsOnItsOwn(e *env) {
 	e.wantLost(a.downgrade(former), "the downgrade of a key that is free", driver.ReasonGone)
 	lease := b.grant(driver.Request{Key: "k", Owner: "w"})
 	for what, other := range map[string]driver.Lease{
-		"one's former grant":           former,
-		"another's grant":              {Key: "k", Owner: "former", Token: lease.Token},
-		"a grant with a lower token":   {Key: "k", Owner: "w", Token: former.Token},
-		"a grant with a higher token":  {Key: "k", Owner: "w", Token: lease.Token + 1},
-		"a grant that never was there": {Key: "k", Owner: "nobody", Token: 1},
+		"the owner's previous grant":  former,
+		"another owner's grant":       {Key: "k", Owner: "former", Token: lease.Token},
+		"a grant with a lower token":  {Key: "k", Owner: "w", Token: former.Token},
+		"a grant with a higher token": {Key: "k", Owner: "w", Token: lease.Token + 1},
+		"a grant that never existed":  {Key: "k", Owner: "nobody", Token: 1},
 	} {
 		e.wantLost(a.downgrade(other), "the downgrade of "+what)
 		a.refuse(driver.Request{Key: "k", Owner: "r", Mode: driver.Shared})
@@ -284,10 +284,10 @@ func downgradeIsRepeatable(e *env) {
 		a.mustDowngrade(lease)
 	}
 	reader := b.grant(driver.Request{Key: "k", Owner: "r", Mode: driver.Shared})
-	for _, l := range []driver.Lease{lease, reader} { // which was shared from the first
+	for _, l := range []driver.Lease{lease, reader} { // reader was always shared
 		a.mustDowngrade(l)
 	}
-	// The request that won it, delayed on its way, does not undo it.
+	// A delayed copy of the original request must not undo the downgrade.
 	for _, enqueue := range []bool{false, true} {
 		late, err := a.acquireSurely(driver.Request{Key: "k", Owner: "w", Enqueue: enqueue})
 		if !errors.Is(err, driver.ErrInvalid) {
@@ -302,7 +302,7 @@ func downgradeIsRepeatable(e *env) {
 	b.mustRelease(b.grant(driver.Request{Key: "k", Owner: "x"}))
 }
 
-// downgradeStorm relies on the history, which knows every grant and its mode.
+// downgradeStorm downgrades under load. The history detects overlapping grants.
 func downgradeStorm(e *env) {
 	if !e.downgrades() {
 		return
@@ -361,12 +361,12 @@ func managerDowngradeHasNoGap(e *env) {
 		e.fatalf("a release of the former write lock: %w", err)
 	}
 	for _, ch := range []<-chan *grip{r1, r2} {
-		e.drop(awaitGrant(e, ch, "the grant of a reader beside a downgraded lock"))
+		e.drop(awaitGrant(e, ch, "the grant of a reader after a downgrade"))
 	}
 	e.isHeld(read)
 	select {
 	case <-w2:
-		e.fatalf("a writer entered beside a reader")
+		e.fatalf("a writer got the key while a reader holds it")
 	default:
 	}
 	m.unlock(read)
@@ -400,7 +400,7 @@ func unansweredDowngrade(e *env) {
 		fault := m.faults.Inject(Fault{Kind: kind, Op: OpDowngrade})
 		asked := time.Now()
 		if read, err := rw.Downgrade(e.within(e.unit/2), l); !errors.Is(err, dlm.ErrReleased) || !errors.Is(err, context.DeadlineExceeded) {
-			e.fatalf("Downgrade without an answer: %v, %v, want ErrReleased and context.DeadlineExceeded", read, err)
+			e.fatalf("Downgrade without a response returned %v, %v; want ErrReleased and context.DeadlineExceeded", read, err)
 		}
 		e.wantElapsed(asked, e.unit/2, "Downgrade with a timeout")
 		fault.Remove()

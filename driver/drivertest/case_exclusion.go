@@ -13,10 +13,10 @@ import (
 
 var exclusionCases = slices.Concat(
 	both("OneHolder", "mutual exclusion",
-		"two holders at once are what a lock is there to prevent",
+		"two holders at once corrupt what the lock protects",
 		oneHolder),
 	both("ReadersXorWriter", "mutual exclusion",
-		"a writer beside a reader, or beside another writer, corrupts what they share",
+		"a writer that overlaps with a reader or another writer corrupts the shared data",
 		readersXorWriter),
 	both("Permits", "mutual exclusion, semaphore limits",
 		"one permit too many overloads what the limit protects; one too few wastes it",
@@ -41,7 +41,7 @@ func oneHolder(e *env, open func() locker) {
 					e.fatalf("try: %w", err)
 				}
 				if n := inside.Add(1); n != 1 {
-					e.fatalf("%d hold the lock", n)
+					e.fatalf("%d callers hold the lock at once", n)
 				}
 				wins.Add(1)
 				runtime.Gosched()
@@ -53,7 +53,7 @@ func oneHolder(e *env, open func() locker) {
 	close(begin)
 	g.wait()
 	if wins.Load() == 0 {
-		e.fatalf("nobody got a free lock")
+		e.fatalf("no caller acquired the free lock")
 	}
 }
 
@@ -101,7 +101,7 @@ func readersXorWriter(e *env, open func() locker) {
 					e.fatalf("try: %w", err)
 				}
 				if n, m := mine.Add(1), others.Load(); m != 0 || !mode.shared && n != 1 {
-					e.fatalf("%d of the same kind hold the lock beside %d others (shared: %v)", n, m, mode.shared)
+					e.fatalf("%d holders in one mode overlap with %d in the other (shared: %v)", n, m, mode.shared)
 				}
 				runtime.Gosched()
 				mine.Add(-1)
@@ -152,7 +152,7 @@ func permits(e *env, open func() locker) {
 					e.fatalf("try: %w", err)
 				}
 				if n := inside.Add(1); n > limit {
-					e.fatalf("%d hold one of %d permits", n, limit)
+					e.fatalf("%d callers hold a semaphore of %d permits", n, limit)
 				}
 				runtime.Gosched()
 				inside.Add(-1)
@@ -164,8 +164,8 @@ func permits(e *env, open func() locker) {
 	g.wait()
 }
 
-// sharedMode says whether the backend has shared grants. If not, it checks
-// that a manager refuses to ask for one.
+// sharedMode reports whether the backend supports shared grants. If not, it checks
+// that a manager rejects them.
 func (e *env) sharedMode() bool {
 	if !e.props.SharedMode {
 		e.refused(&dlm.AcquireOptions{Shared: true})
@@ -173,8 +173,8 @@ func (e *env) sharedMode() bool {
 	return e.props.SharedMode
 }
 
-// permits says whether the backend has limits above 1. If not, it checks that
-// a manager refuses to ask for one.
+// permits reports whether the backend supports limits above 1. If not, it checks that
+// a manager rejects them.
 func (e *env) permits() bool {
 	if !e.props.Permits {
 		e.refused(&dlm.AcquireOptions{Limit: 2})

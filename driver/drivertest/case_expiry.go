@@ -9,13 +9,13 @@ import (
 
 var expiryCases = slices.Concat(
 	both("ExpiredGrantIsTaken", "mutual exclusion, rising tokens, waiting",
-		"a holder that died would keep the key for ever, or lose it before its time",
+		"a dead holder would keep the key forever, or a live one lose it early",
 		expiredGrantIsTaken),
 	both("FullTTLFromTheGrant", "waiting, renewal",
-		"waiters whose time ran while they queued would all enter together",
+		"if the TTL ran during the wait, several waiters would hold the key at once",
 		fullTTLFromTheGrant),
 	both("QueueMovesWhenAHolderDies", "waiting, queue order",
-		"waiters that only a release can wake wait for ever behind a dead holder",
+		"waiters would wait forever for a release from a dead holder",
 		queueMovesWhenAHolderDies),
 )
 

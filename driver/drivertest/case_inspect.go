@@ -10,13 +10,13 @@ import (
 
 var inspectCases = []Case{{
 	Name: "Backend/InspectTellsTheTruth", Guarantee: "the contract of Inspector",
-	Why: "whoever is on call decides by it whom to blame and what to free",
+	Why: "operators use Inspect to decide which lock to release",
 	run: inspectTellsTheTruth,
 }}
 
 var forceCases = []Case{{
 	Name: "Backend/ForceReleaseFreesWhatWasNamed", Guarantee: "the contract of Forcer, ownership",
-	Why: "an operator who frees one lock must not free another, and must be told what he did",
+	Why: "a forced release must remove only the named grant, and report it",
 	run: forceReleaseFreesWhatWasNamed,
 }}
 
@@ -61,10 +61,10 @@ func inspectTellsTheTruth(e *env) {
 	}
 	slack := e.rounding()
 	if h.Held < e.unit/4-slack || h.Held > age+slack { // it was granted between began and granted
-		e.fatalf("held for %v, want between %v and %v", h.Held, e.unit/4, age)
+		e.fatalf("Held is %v, want between %v and %v", h.Held, e.unit/4, age)
 	}
 	if !e.props.SessionLeases && (h.Remaining <= 0 || h.Remaining > lease.TTL || e.exact() && h.Remaining != lease.TTL-age) {
-		e.fatalf("%v remain of a TTL of %v", h.Remaining, lease.TTL)
+		e.fatalf("Remaining is %v, which is wrong for a TTL of %v", h.Remaining, lease.TTL)
 	}
 	if e.props.FairQueue {
 		if info.Waiters[0].Owner != "b" || info.Waiters[1].Owner != "c" {
@@ -73,7 +73,7 @@ func inspectTellsTheTruth(e *env) {
 	}
 	for _, w := range info.Waiters {
 		if w.Mode != driver.Exclusive || w.Waiting < 0 || w.Waiting > age+slack || e.exact() && w.Waiting != age {
-			e.fatalf("the waiter %+v has been waiting for less than %v", w, age)
+			e.fatalf("Inspect reports the waiter %+v, want an exclusive one that has waited for at most %v", w, age)
 		}
 	}
 	b.withdraw("k", "b")
@@ -82,7 +82,7 @@ func inspectTellsTheTruth(e *env) {
 	a.mustRelease(lease)
 	look("k", 0, 0, 0)
 
-	// What has expired is not shown, though nobody has touched it since.
+	// Inspect omits an expired grant, even if no call has removed it.
 	if !e.props.SessionLeases {
 		lease = a.grant(driver.Request{Key: "k", Owner: "a", TTL: e.unit})
 		e.awaitExpiry(time.Now(), lease.TTL)
@@ -158,7 +158,7 @@ func forceReleaseFreesWhatWasNamed(e *env) {
 	e.wantLost(err, "a renewal after a forced release", driver.ReasonGone)
 	e.wantLost(a.release(lease), "a release after a forced release", driver.ReasonGone)
 
-	// What is taken away goes to the next in the queue.
+	// A forced release hands the key to the next waiter.
 	lease = a.grant(driver.Request{Key: "k", Owner: "a"})
 	waiting := driver.Request{Key: "k", Owner: "b"}
 	b.enqueue(waiting)

@@ -11,12 +11,12 @@ import (
 
 var keyCases = slices.Concat(
 	bothOver("KeysAreIndependent", "key handling",
-		"two keys that meet in the store block each other, or free each other's locks",
-		// It takes longer than the longest TTL of some stores.
+		"two keys that map to one record would block or release each other's locks",
+		// The managers renew, because the case can outlast the longest TTL of some stores.
 		renewing, keysAreIndependent),
 	[]Case{{
 		Name: "Backend/ListGivesPagesInOrder", Guarantee: "key handling, the contract of List",
-		Why: "an operator who pages through the locks would miss some, or never come to an end",
+		Why: "paging through the locks would miss keys or never end",
 		run: listGivesPagesInOrder,
 	}},
 )
@@ -44,8 +44,7 @@ func keysAreIndependent(e *env, open func() locker) {
 		held[key] = e.take(a, key, want{})
 	}
 	e.wantListed(keys, held)
-	// One half is released, and taken by the others; nothing happens to the
-	// other half.
+	// Half of the keys change hands, which must not affect the other half.
 	for i, key := range keys {
 		if i%2 == 0 {
 			e.denied(b, key, want{})
@@ -76,11 +75,11 @@ func (e *env) wantListed(keys []string, held map[string]*grip) {
 		names = append(names, info.Key)
 		g := held[info.Key]
 		if g != nil && (len(info.Holders) != 1 || info.Holders[0].Owner != g.owner || info.Holders[0].Token != g.token) {
-			e.fatalf("List says that %q is held by %+v, want %q alone", info.Key, info.Holders, g.owner)
+			e.fatalf("List reports that %q is held by %+v, want only %q", info.Key, info.Holders, g.owner)
 		}
 	}
 	if want := slices.Sorted(slices.Values(keys)); !slices.Equal(names, want) {
-		e.fatalf("List gives the keys %q, want %q", names, want)
+		e.fatalf("List returned the keys %q, want %q", names, want)
 	}
 }
 
@@ -110,7 +109,7 @@ func listGivesPagesInOrder(e *env) {
 	for _, key := range all {
 		leases[key] = cl.grant(driver.Request{Key: key, Owner: "a"})
 	}
-	// Of these nothing is to be seen: free again, expired.
+	// List must omit released and expired keys.
 	cl.mustRelease(cl.grant(driver.Request{Key: "a/free", Owner: "a"}))
 	if !e.props.SessionLeases {
 		lease := cl.grant(driver.Request{Key: "a/lapsed", Owner: "a", TTL: e.unit})
@@ -146,7 +145,7 @@ func listGivesPagesInOrder(e *env) {
 			e.fatalf("List with limit %d = %q, want %q", limit, got, from("a", "a/", 1000))
 		}
 	}
-	// Places between keys serve as well as keys.
+	// The after argument need not be an existing key.
 	if got := list("", "a/a", 2); !slices.Equal(got, from("", "a/a", 2)) {
 		e.fatalf("List after a key that does not exist = %q, want %q", got, from("", "a/a", 2))
 	}

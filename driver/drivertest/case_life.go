@@ -13,7 +13,7 @@ import (
 var lifeCases = []Case{
 	{
 		Name: "Backend/PropertiesMakeSense", Guarantee: "the contract of Properties",
-		Why: "core computes deadlines and polling from them",
+		Why: "package dlm computes deadlines and poll intervals from them",
 		run: propertiesMakeSense,
 	},
 	{
@@ -23,12 +23,12 @@ var lifeCases = []Case{
 	},
 	{
 		Name: "Backend/CloseKeepsGrants", Guarantee: "the contract of Close",
-		Why: "one client that leaves must not take the locks of others along, nor hurry its own to others",
+		Why: "closing a client must not release locks that are still in use",
 		run: closeKeepsGrants,
 	},
 	{
 		Name: "Backend/Storm", Guarantee: "mutual exclusion, rising tokens, cleanup after a failed acquisition, ownership, waiting",
-		Why: "what no single case thought of shows when everything happens at once",
+		Why: "races between calls show only under load",
 		run: storm,
 	},
 }
@@ -42,14 +42,14 @@ func propertiesMakeSense(e *env) {
 	case p.MinTTL < 0 || p.LivenessWindow < 0 || p.PollInterval < 0:
 		e.fatalf("a duration is negative: %+v", p)
 	case p.MinTTL > time.Minute:
-		e.fatalf("the shortest TTL is %v", p.MinTTL)
+		e.fatalf("MinTTL is %v, want at most a minute", p.MinTTL)
 	case p.Tokens > driver.TokensClock:
 		e.fatalf("unknown token strength %d", p.Tokens)
 	case p != e.open().backend.Properties():
-		e.fatalf("two clients of one store differ: %+v", p)
+		e.fatalf("two clients of one store have different properties: %+v", p)
 	}
-	// The shortest TTL is granted. It may be over before anybody can release it,
-	// and a busy machine may need it all before a quorum has answered once.
+	// The shortest TTL must be accepted. A quorum can need several attempts, because the
+	// lease may expire before a majority responds.
 	e.eventuallyWithin(e.patience, "the shortest TTL is granted", func() bool {
 		_, err := cl.acquire(driver.Request{Key: "k", Owner: "a", TTL: max(p.MinTTL, time.Millisecond)})
 		if errors.Is(err, driver.ErrInvalid) || errors.Is(err, errors.ErrUnsupported) {
@@ -114,8 +114,7 @@ func closedBackendRefuses(e *env) {
 func closeKeepsGrants(e *env) {
 	a, b := e.open(), e.open()
 	if e.props.SessionLeases {
-		// What a session holds goes with it, soon or at its end; what others
-		// hold does not.
+		// Closing a session may end its own grants, but not those of other sessions.
 		lease := b.grant(driver.Request{Key: "k", Owner: "b"})
 		if err := a.backend.Close(); err != nil {
 			e.fatalf("Close: %w", err)
@@ -129,13 +128,13 @@ func closeKeepsGrants(e *env) {
 		e.fatalf("Close: %w", err)
 	}
 	b.refuse(driver.Request{Key: "k", Owner: "b"})
-	// Who knows owner and token can go on with it.
+	// Another client can renew and release the grant.
 	b.mustExtend(lease, e.long)
 	b.mustRelease(lease)
 }
 
-// storm lets many callers do what they like on a few keys. The recorder finds
-// out whether the answers fit together.
+// storm makes random concurrent calls on a few keys. The history checks the
+// responses.
 func storm(e *env) {
 	callers, rounds := longtest.Pick(12, 24), longtest.Pick(10, 30)
 	clients := []*client{e.open(), e.open(), e.open()}
@@ -154,8 +153,7 @@ func storm(e *env) {
 		})
 	}
 	g.wait()
-	// Whatever was cut off in the middle of a call may have come late, but it
-	// does not stay.
+	// A cancelled request may have reached the store late, but its grant must expire.
 	for _, key := range keys {
 		req := driver.Request{Key: key, Owner: e.name("after")}
 		e.eventuallyWithin(stormTTL(e), "key "+key+" is free after the storm", func() bool {
@@ -181,7 +179,7 @@ func (e *env) stormRound(rnd *rand.Rand, cl *client, key string) error {
 	for range 1 + rnd.IntN(5) {
 		ctx, cancel := context.WithTimeout(context.Background(), e.patience)
 		if rnd.IntN(8) == 0 {
-			// A caller that goes away at some moment of its call.
+			// Cancel the call at a random moment.
 			time.AfterFunc(time.Duration(rnd.IntN(300))*time.Microsecond, cancel)
 		}
 		lease, err = cl.backend.Acquire(ctx, req)
@@ -208,7 +206,7 @@ func (e *env) stormRound(rnd *rand.Rand, cl *client, key string) error {
 	}
 	if rnd.IntN(4) == 0 {
 		if err := cl.release(lease); !errors.Is(err, driver.ErrLost) {
-			return errors.Join(errors.New("a second release was not told of a loss"), err)
+			return errors.Join(errors.New("a second Release did not return ErrLost"), err)
 		}
 	}
 	return nil

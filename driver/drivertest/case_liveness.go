@@ -11,22 +11,22 @@ import (
 var livenessCases = []Case{
 	{
 		Name: "Backend/DeadWaitersCostOneWindow", Guarantee: "waiter liveness",
-		Why: "a crashed fleet of waiters would hold up the living for a window each",
+		Why: "each dead waiter would delay the queue by a whole liveness window",
 		run: deadWaitersCostOneWindow,
 	},
 	{
 		Name: "Backend/GrantOfADeadWaiterLapses", Guarantee: "waiter liveness, acquisition",
-		Why: "a key that is handed to a dead waiter would be lost for the whole TTL that it once asked for",
+		Why: "a key that is handed to a dead waiter would be blocked for its whole TTL",
 		run: grantOfADeadWaiterLapses,
 	},
 	{
 		Name: "Backend/GrantIsConfirmed", Guarantee: "the contract of Acquire and EventGrant",
-		Why: "a waiter that has been handed the key and says so must not lose it as if it were dead",
+		Why: "a waiter that has confirmed a hand-over must keep the key for its whole TTL",
 		run: grantIsConfirmed,
 	},
 	{
 		Name: "Backend/LiveWaiterKeepsItsPlace", Guarantee: "waiter liveness, queue order",
-		Why: "a waiter that does what the contract asks for must not be taken for dead, however long it waits",
+		Why: "a waiter that refreshes its ticket must keep its position, however long it waits",
 		run: liveWaiterKeepsItsPlace,
 	},
 }
@@ -75,7 +75,7 @@ func grantOfADeadWaiterLapses(e *env) {
 		e.fatalf("a waiter lost its grant %v after its last request, want %v", time.Since(asked), life)
 	}
 	if e.props.LivenessWindow > 0 && !e.props.SessionLeases {
-		// The dead one rises again.
+		// The waiter returns, but has lost its grant.
 		dead.refuse(driver.Request{Key: "k", Owner: "dead"})
 		dead.withdraw("k", "dead")
 	}
@@ -95,14 +95,14 @@ func grantIsConfirmed(e *env) {
 		})
 		awaitWithin(e, events, e.patience, "EventUp")
 	}
-	// One is confirmed by Acquire.
+	// The first hand-over is confirmed by Acquire.
 	lease := a.grant(driver.Request{Key: "k1", Owner: "a"})
 	req := driver.Request{Key: "k1", Owner: "b", Manager: "m"}
 	b.enqueue(req)
 	a.mustRelease(lease)
 	confirmed := []driver.Lease{b.grant(req)}
 	if notified {
-		// The other one by Extend, if the event told of it.
+		// The second is confirmed by Extend, if the event carries a lease.
 		lease = a.grant(driver.Request{Key: "k2", Owner: "a"})
 		req.Key = "k2"
 		asked := time.Now()
@@ -112,9 +112,9 @@ func grantIsConfirmed(e *env) {
 		}) {
 			return
 		}
-		event := await(e, events, "the wake-up of a waiter")
+		event := await(e, events, "a waiter's notification")
 		for event.Lease.Key != "k2" {
-			event = await(e, events, "the wake-up of a waiter") // news of k1 came late
+			event = await(e, events, "a waiter's notification") // skip a late event for k1
 		}
 		if event.Kind == driver.EventGrant {
 			if !e.beforeExpiry(asked, e.ticketLife(), func() { b.mustExtend(event.Lease, e.long) }) {

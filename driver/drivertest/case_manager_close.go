@@ -22,7 +22,7 @@ var managerCloseCases = []Case{
 	},
 	{
 		Name: "Manager/CloseFreesWhatItCan", Guarantee: "release",
-		Why: "one release that fails would keep all other locks of the process taken",
+		Why: "one failed release would leave all other locks of the process held",
 		run: closeFreesWhatItCan,
 	},
 }
@@ -42,7 +42,7 @@ func closeEndsEverything(e *env) {
 		g.start(func() {
 			l, err := a.AcquireLock(e.within(2*e.patience), "k", ttl)
 			if l != nil || !errors.Is(err, dlm.ErrClosed) {
-				e.fatalf("AcquireLock of a manager that was closed meanwhile: %v, %v, want ErrClosed", l, err)
+				e.fatalf("AcquireLock during Close returned %v, %v; want ErrClosed", l, err)
 			}
 		})
 	}
@@ -62,7 +62,7 @@ func closeEndsEverything(e *env) {
 		e.fatalf("the cause of a lock's context after Close is %v, want ErrLost", context.Cause(ctx))
 	}
 	b.unlock(blocked)
-	e.drop(awaitGrant(e, behind, "the grant of the waiter behind those of a closed manager"))
+	e.drop(awaitGrant(e, behind, "the grant of the waiter behind a closed manager's waiters"))
 	g.wait()
 }
 
@@ -105,7 +105,7 @@ func closeFreesWhatItCan(e *env) {
 		keys[i] = e.name("held")
 		m.lock(keys[i], ttl)
 	}
-	// One cannot be released at all, and one hangs until Close has no time left.
+	// One release is refused, and one hangs until Close times out.
 	m.faults.Inject(Fault{Kind: Refuse, Op: OpRelease, Key: keys[2]})
 	m.faults.Inject(Fault{Kind: Hang, Op: OpRelease, Key: keys[5]})
 	ctx, expire := manualTimeout(e.ctx)

@@ -12,7 +12,7 @@ import (
 var managerFaultCases = []Case{
 	{
 		Name: "Manager/LostAnswerLeavesNothing", Guarantee: "cleanup after a failed acquisition",
-		Why: "a grant whose answer was lost is held by nobody, and keeps everybody out until it ends",
+		Why: "a grant whose response was lost would block the key until it expires",
 		run: lostAnswerLeavesNothing,
 	},
 	{
@@ -22,12 +22,12 @@ var managerFaultCases = []Case{
 	},
 	{
 		Name: "Manager/RefusingStoreIsNotHammered", Guarantee: "recovery from store failures, waiting",
-		Why: "a store that is down is not helped by callers that ask a thousand times a second",
+		Why: "retries without a limit or backoff overload a failing store",
 		run: refusingStoreIsNotHammered,
 	},
 	{
 		Name: "Manager/UnansweredReleaseIsRepeated", Guarantee: "ownership, release",
-		Why: "a release that got lost keeps everybody out for a TTL; one that was applied must not be called a loss",
+		Why: "a lost release blocks the key for a TTL, and a repeated one must not be reported as a loss",
 		run: unansweredReleaseIsRepeated,
 	},
 }
@@ -63,7 +63,7 @@ func lostAnswerLeavesNothing(e *env) {
 	m := e.manage(quick())
 	ttl := e.long
 	for _, kind := range []FaultKind{Swallow, Fail} {
-		// Asked again, the store gives the grant that it made before.
+		// The repeated request returns what the store has already granted.
 		m.faults.Inject(Fault{Kind: kind, Op: OpAcquire, Times: 1})
 		l := m.lock("k", ttl)
 		if info, ok := e.open().inspect("k"); ok && (len(info.Holders) != 1 || info.Holders[0].Token != l.Token || info.Holders[0].Owner != l.Value) {
@@ -79,7 +79,8 @@ func lostAnswerLeavesNothing(e *env) {
 		m.unlock(l)
 		e.free("k")
 
-		// Never answered, it is withdrawn: a grant, and a ticket.
+		// A request that never gets a response is withdrawn, whether it left a grant or a
+		// ticket.
 		fault := m.faults.Inject(Fault{Kind: kind, Op: OpAcquire})
 		if _, err := m.AcquireLock(e.within(e.unit/2), "k", ttl); !errors.Is(err, context.DeadlineExceeded) || !errors.Is(err, ErrFault) {
 			e.fatalf("AcquireLock that was never answered: %v, want context.DeadlineExceeded and the fault", err)
@@ -96,7 +97,7 @@ func lostAnswerLeavesNothing(e *env) {
 		// The withdrawal gets lost as well, and is repeated.
 		lost := m.faults.Inject(Fault{Kind: kind, Op: OpWithdraw, Times: 1})
 		if _, err := m.AcquireLock(e.within(e.unit/2), "k", ttl); !errors.Is(err, dlm.ErrIndeterminate) {
-			e.fatalf("AcquireLock of which no trace could be removed: %v, want ErrIndeterminate", err)
+			e.fatalf("AcquireLock whose withdrawal failed: %v, want ErrIndeterminate", err)
 		}
 		await(e, lost.Hit(), "a withdrawal")
 		fault.Remove()
@@ -115,7 +116,7 @@ func hungStoreDoesNotHoldTheCaller(e *env) {
 		} {
 			asked := time.Now()
 			if _, err := acquire(e.within(e.unit / 2)); !errors.Is(err, context.DeadlineExceeded) {
-				e.fatalf("with a store that hangs: %v, want context.DeadlineExceeded", err)
+				e.fatalf("acquisition on a hung store: %v, want context.DeadlineExceeded", err)
 			}
 			e.wantElapsed(asked, e.unit/2, "an acquisition with a timeout")
 			e.free("k")
@@ -156,7 +157,7 @@ func refusingStoreIsNotHammered(e *env) {
 			e.fatalf("%d requests with MaxRetries %d", n, cfg.MaxRetries)
 		}
 		fault.Remove()
-		// Short of that, a failure is not seen.
+		// Up to MaxRetries failures are hidden from the caller.
 		m.faults.Inject(Fault{Kind: kind, Op: OpAcquire, Times: cfg.MaxRetries})
 		m.unlock(m.lock("k", ttl))
 	}
@@ -197,13 +198,13 @@ func unansweredReleaseIsRepeated(e *env) {
 			e.fatalf("ReleaseLock with a store that hangs: %v, want ErrIndeterminate", err)
 		}
 		e.wantElapsed(asked, e.unit/2, "ReleaseLock with a timeout")
-		await(e, l.Done(), "the end of a lock whose release was not answered")
+		await(e, l.Done(), "Done after a release without a response")
 		fault.Remove()
 		if err := m.ReleaseLock(e.within(e.patience), l); err != nil {
 			e.fatalf("ReleaseLock, repeated: %w", err)
 		}
 		e.free("k")
-		// Without a second call the manager sees to it by itself.
+		// Without a second call, the manager retries in the background.
 		l = m.lock("k", ttl)
 		fault = m.faults.Inject(Fault{Kind: kind, Op: OpRelease})
 		if err := m.ReleaseLock(e.within(e.unit/2), l); !errors.Is(err, dlm.ErrIndeterminate) {

@@ -13,12 +13,12 @@ import (
 var managerInputCases = []Case{
 	{
 		Name: "Manager/BadInputIsRefused", Guarantee: "key handling, TTL handling, input validation, acquisition",
-		Why: "a TTL of zero that reaches a store can mean for ever; a bad key can mean another key",
+		Why: "a store can treat a zero TTL as unlimited, and an invalid key as another key",
 		run: badInputIsRefused,
 	},
 	{
 		Name: "Manager/ErrorsAreToldApart", Guarantee: "acquisition",
-		Why: "a caller that cannot tell busy from broken does the wrong thing about both",
+		Why: "callers must be able to distinguish a held lock from a failed store",
 		run: errorsAreToldApart,
 	},
 }
@@ -31,7 +31,7 @@ func badInputIsRefused(e *env) {
 	cancel()
 	foreign := e.manage(quick()).lock("foreign", ttl)
 
-	// One lock of m is held, one has been released; both took calls.
+	// Set up one held and one released lock before counting calls.
 	held, released := m.lock("held", ttl), m.lock("released", ttl)
 	m.unlock(released)
 	before := m.faults.AllCalls()
@@ -60,28 +60,28 @@ func badInputIsRefused(e *env) {
 		{"an empty key", dlm.ErrInvalid, acquire(ctx, "", ttl)},
 		{"a key of 513 bytes", dlm.ErrInvalid, acquire(ctx, strings.Repeat("x", dlm.MaxKeyLen+1), ttl)},
 		{"a key of 171 characters of 3 bytes", dlm.ErrInvalid, acquire(ctx, strings.Repeat("世", 171), ttl)},
-		{"a key that is no UTF-8", dlm.ErrInvalid, acquire(ctx, "a\xff", ttl)},
-		{"a key cut within a character", dlm.ErrInvalid, acquire(ctx, "世"[:2], ttl)},
+		{"a key that is not UTF-8", dlm.ErrInvalid, acquire(ctx, "a\xff", ttl)},
+		{"a key with a truncated character", dlm.ErrInvalid, acquire(ctx, "世"[:2], ttl)},
 		{"a TTL of 0", dlm.ErrInvalid, acquire(ctx, "k", 0)},
 		{"a TTL of -1ns", dlm.ErrInvalid, acquire(ctx, "k", -1)},
 		{"a TTL of 1ns", dlm.ErrInvalid, acquire(ctx, "k", 1)},
-		{"a TTL just below the least", dlm.ErrInvalid, acquire(ctx, "k", dlm.MinTTL-1)},
-		{"a TTL just above the greatest", dlm.ErrInvalid, acquire(ctx, "k", dlm.MaxTTL+1)},
+		{"a TTL just below MinTTL", dlm.ErrInvalid, acquire(ctx, "k", dlm.MinTTL-1)},
+		{"a TTL just above MaxTTL", dlm.ErrInvalid, acquire(ctx, "k", dlm.MaxTTL+1)},
 		{"the longest duration as TTL", dlm.ErrInvalid, acquire(ctx, "k", math.MaxInt64)},
 		{"the most negative duration as TTL", dlm.ErrInvalid, acquire(ctx, "k", math.MinInt64)},
 		{"a nil context", dlm.ErrInvalid, acquire(none, "k", ttl)},
 		{"a context that is done", context.Canceled, acquire(done, "k", ttl)},
 		{"a negative limit", dlm.ErrInvalid, second(m.Acquire(ctx, "k", ttl, &dlm.AcquireOptions{Limit: -1}))},
-		{"a limit beyond reason", dlm.ErrInvalid, second(m.Acquire(ctx, "k", ttl, &dlm.AcquireOptions{Limit: math.MaxInt32}))},
+		{"a limit that is too large", dlm.ErrInvalid, second(m.Acquire(ctx, "k", ttl, &dlm.AcquireOptions{Limit: math.MaxInt32}))},
 		{"shared with a limit", dlm.ErrInvalid, second(m.Acquire(ctx, "k", ttl, &dlm.AcquireOptions{Shared: true, Limit: 2}))},
 		{"a negative MaxHold", dlm.ErrInvalid, second(m.Acquire(ctx, "k", ttl, &dlm.AcquireOptions{MaxHold: -1}))},
 		{"release of a nil lock", dlm.ErrInvalid, m.ReleaseLock(ctx, nil)},
-		{"release of a lock that was made by hand", dlm.ErrInvalid, m.ReleaseLock(ctx, &dlm.Lock{Key: "held", Value: held.Value, Token: held.Token})},
+		{"release of a Lock literal", dlm.ErrInvalid, m.ReleaseLock(ctx, &dlm.Lock{Key: "held", Value: held.Value, Token: held.Token})},
 		{"release of another manager's lock", dlm.ErrInvalid, m.ReleaseLock(ctx, foreign)},
 		{"release with a nil context", dlm.ErrInvalid, m.ReleaseLock(none, held)},
 		{"release of a released lock", nil, m.ReleaseLock(ctx, released)},
 		{"renewal of a nil lock", dlm.ErrInvalid, m.ExtendLock(ctx, nil, ttl)},
-		{"renewal of a lock that was made by hand", dlm.ErrInvalid, m.ExtendLock(ctx, &dlm.Lock{Key: "held"}, ttl)},
+		{"renewal of a Lock literal", dlm.ErrInvalid, m.ExtendLock(ctx, &dlm.Lock{Key: "held"}, ttl)},
 		{"renewal of another manager's lock", dlm.ErrInvalid, m.ExtendLock(ctx, foreign, ttl)},
 		{"renewal of a released lock", dlm.ErrReleased, m.ExtendLock(ctx, released, ttl)},
 		{"renewal with a nil context", dlm.ErrInvalid, m.ExtendLock(none, held, ttl)},
@@ -89,12 +89,12 @@ func badInputIsRefused(e *env) {
 		{"renewal for 0", dlm.ErrInvalid, m.ExtendLock(ctx, held, 0)},
 		{"renewal for -1s", dlm.ErrInvalid, m.ExtendLock(ctx, held, -time.Second)},
 		{"renewal for too long", dlm.ErrInvalid, m.ExtendLock(ctx, held, math.MaxInt64)},
-		{"a look at an empty key", dlm.ErrInvalid, second(m.GetLock(ctx, ""))},
-		{"a look at a key that is no UTF-8", dlm.ErrInvalid, second(m.GetLock(ctx, "\xff"))},
+		{"GetLock of an empty key", dlm.ErrInvalid, second(m.GetLock(ctx, ""))},
+		{"GetLock of a key that is not UTF-8", dlm.ErrInvalid, second(m.GetLock(ctx, "\xff"))},
 		{"forced release of an empty key", dlm.ErrInvalid, second(m.ForceRelease(ctx, "", 0))},
 		{"forced release of a negative token", dlm.ErrInvalid, second(m.ForceRelease(ctx, "held", -1))},
 	} {
-		// What the backend cannot do at all may be refused for that reason.
+		// An unsupported operation may be rejected as such.
 		if !errors.Is(c.err, c.want) && !(errors.Is(c.want, dlm.ErrInvalid) && errors.Is(c.err, errors.ErrUnsupported)) {
 			e.fatalf("%s: %v, want %v", c.name, c.err, c.want)
 		}

@@ -19,12 +19,12 @@ var managerLossCases = []Case{
 	},
 	{
 		Name: "Manager/LossComesAtTheDeadline", Guarantee: "lock deadlines, loss detection",
-		Why: "a holder that is cut off must stop before the store gives the key to another, with nobody there to tell it",
+		Why: "a holder that cannot reach the store must stop before the key is granted again",
 		run: lossComesAtTheDeadline,
 	},
 	{
 		Name: "Manager/DeadlineCountsFromTheRequest", Guarantee: "lock deadlines",
-		Why: "an answer that comes late would make a lock out of a grant that is over, or lengthen it by the delay",
+		Why: "a delayed response would put the deadline after the lease's expiry in the store",
 		run: deadlineCountsFromTheRequest,
 	},
 	{
@@ -34,22 +34,22 @@ var managerLossCases = []Case{
 	},
 	{
 		Name: "Manager/StolenLockIsLost", Guarantee: "loss detection, ownership",
-		Why: "a holder whose grant was removed would work on until its deadline, or for ever",
+		Why: "a holder whose grant was removed would keep working",
 		run: stolenLockIsLost,
 	},
 	{
 		Name: "Manager/HungRenewalSparesOthers", Guarantee: "independent renewals, renewal",
-		Why: "one sick key would take all locks of the process along",
+		Why: "one hung renewal would lose all locks of the process",
 		run: hungRenewalSparesOthers,
 	},
 	{
 		Name: "Manager/ReleaseEndsRenewal", Guarantee: "ownership, renewal",
-		Why: "a renewal that outlives its lock goes on for ever, or cries loss over a lock that was given back",
+		Why: "a renewal after the release would continue forever, or report a false loss",
 		run: releaseEndsRenewal,
 	},
 	{
 		Name: "Manager/ReentryIsOneHold", Guarantee: "rising tokens, renewal, read-write locking",
-		Why: "nested code would wait for itself, or free the lock of the code around it",
+		Why: "nested code would deadlock on its caller's lock, or release it",
 		run: reentryIsOneHold,
 	},
 }
@@ -200,7 +200,7 @@ func lossComesAtTheDeadline(e *env) {
 	if next.token <= l.Token {
 		e.fatalf("the successor has token %d, the lost lock %d", next.token, l.Token)
 	}
-	// It stays lost, whatever comes.
+	// A lost lock stays lost.
 	if err := a.ExtendLock(e.within(e.patience), l, ttl); !errors.Is(err, dlm.ErrLost) {
 		e.fatalf("ExtendLock of a lost lock: %v, want ErrLost", err)
 	}
@@ -289,8 +289,7 @@ func stolenLockIsLost(e *env) {
 		}
 	}
 	if e.props.SessionLeases && !hasForcer {
-		// Nobody but its own client can take a grant away, or the store, when
-		// it ends the session.
+		// Without ForceRelease, only the end of the session can remove the grant.
 		l := m.lock("session", ttl)
 		m.client.die()
 		e.isLost(l, ttl, dlm.ReasonGone, dlm.ReasonSession, dlm.ReasonExpired)
@@ -315,7 +314,7 @@ func stolenLockIsLost(e *env) {
 	thief.mustExtend(next, e.long)
 	thief.mustRelease(next)
 
-	// A release finds out too.
+	// A release also detects the loss.
 	quiet := e.manage(quick())
 	unaware := quiet.lock("unaware", e.long)
 	steal(unaware)
@@ -378,7 +377,7 @@ func releaseEndsRenewal(e *env) {
 		e.fatalf("%d renewals were sent after the release", n)
 	}
 
-	// Releases at the very time of renewals.
+	// Releases race with renewals.
 	cfg := renewing()
 	cfg.RenewInterval = time.Millisecond
 	fast := e.manage(cfg)
@@ -409,7 +408,7 @@ func reentryIsOneHold(e *env) {
 		locks = append(locks, l)
 	}
 	if n := m.faults.Calls(OpAcquire); n != 1 {
-		e.fatalf("%d requests for one hold", n)
+		e.fatalf("re-entry sent %d Acquire requests, want 1", n)
 	}
 	// Other owners stay out, of this manager and of others.
 	if _, err := m.TryLock(dlm.WithOwner(e.within(e.patience), "you"), "k", ttl); !errors.Is(err, dlm.ErrHeld) {
@@ -419,7 +418,7 @@ func reentryIsOneHold(e *env) {
 		e.fatalf("TryLock without an owner: %v, want ErrHeld", err)
 	}
 	e.denied(b, "k", want{})
-	// Released in any order, it is held to the last, and renewed.
+	// The lock is held and renewed until its last handle is released.
 	m.unlock(locks[0])
 	m.unlock(locks[2])
 	for end := time.Now().Add(2 * ttl); time.Now().Before(end); time.Sleep(ttl / 10) {

@@ -14,12 +14,11 @@ import (
 
 var managerStormCases = []Case{{
 	Name: "Manager/StormWithFaults", Guarantee: "mutual exclusion, rising tokens, lock deadlines, cleanup after a failed acquisition, cancellation, waiting",
-	Why: "what no single case thought of shows when everything happens at once, and the store fails meanwhile",
+	Why: "races between calls and store failures show only under load",
 	run: stormWithFaults,
 }}
 
-// registry knows the last lock of every key, and finds out when two are held
-// at once.
+// registry records the latest lock of each key, to detect two holders.
 type registry struct {
 	mu   sync.Mutex
 	last map[string]*dlm.Lock
@@ -37,7 +36,7 @@ func (r *registry) entered(e *env, l *dlm.Lock) {
 		return
 	}
 	if before.Token >= l.Token {
-		e.fatalf("%v was granted after %v, which is held: %v", l, before, before.Err() == nil)
+		e.fatalf("the token of %v is not above that of the earlier %v (still held: %v)", l, before, before.Err() == nil)
 	}
 	if before.Err() == nil && l.Err() == nil {
 		e.fatalf("%v was granted while %v is held", l, before)
@@ -95,7 +94,8 @@ func stormWithFaults(e *env) {
 	}
 }
 
-// stormFault lets something go wrong for one manager, and returns what ends it.
+// stormFault injects a random fault for one manager, and returns a function that
+// removes it.
 func (e *env) stormFault(rnd *rand.Rand, m *managed, ttl time.Duration) (undo func()) {
 	if rnd.IntN(5) == 0 {
 		return m.faults.Sever()

@@ -15,12 +15,12 @@ import (
 var managerWaitCases = []Case{
 	{
 		Name: "Manager/CancelledWaitLeavesNothing", Guarantee: "cleanup after a failed acquisition, cancellation, acquisition",
-		Why: "a waiter that gave up would be promoted, and the key lie idle until its grant ends",
+		Why: "the key would be handed to a cancelled waiter and stay unused",
 		run: cancelledWaitLeavesNothing,
 	},
 	{
 		Name: "Manager/CancelRacesRelease", Guarantee: "cleanup after a failed acquisition, acquisition",
-		Why: "a lock that is reported as not acquired, but is, belongs to nobody; the reverse has two holders",
+		Why: "the result of a cancelled acquisition must match the state of the store",
 		run: cancelRacesRelease,
 	},
 	{
@@ -30,17 +30,17 @@ var managerWaitCases = []Case{
 	},
 	{
 		Name: "Manager/HandOverIsPrompt", Guarantee: "waiting",
-		Why: "turns that take a poll interval each make a queue out of a busy key",
+		Why: "every hand-over of a busy key would cost a poll interval",
 		run: handOverIsPrompt,
 	},
 	{
 		Name: "Manager/DroppedWakeUpsAreMadeGood", Guarantee: "cancellation, recovery from store failures, waiting",
-		Why: "delivery of wake-ups is not guaranteed, and a waiter that relies on them waits for ever",
+		Why: "notifications can be lost, so waiters must also poll",
 		run: droppedWakeUpsAreMadeGood,
 	},
 	{
 		Name: "Manager/BrokenSubscriptionIsRenewed", Guarantee: "recovery from store failures, waiting",
-		Why: "after a failover of the store all waiters of a process would be deaf",
+		Why: "after a failover, the process would get no more notifications",
 		run: brokenSubscriptionIsRenewed,
 	},
 }
@@ -58,7 +58,7 @@ func cancelledWaitLeavesNothing(e *env) {
 		g := e.group()
 		before := e.history.waiting("k")
 		ended := make(chan time.Time, 1)
-		late := false // the store has taken longer than AcquireLock waits for
+		late := false // the withdrawal timed out
 		gaveUp := make(chan struct{})
 		g.start(func() {
 			defer close(gaveUp)
@@ -86,7 +86,7 @@ func cancelledWaitLeavesNothing(e *env) {
 			})
 		}
 		if info, ok := cl.inspect("k"); ok && len(info.Waiters) != 1 {
-			e.fatalf("%d wait, want one: %+v", len(info.Waiters), info.Waiters)
+			e.fatalf("the key has %d waiters, want 1: %+v", len(info.Waiters), info.Waiters)
 		}
 		e.drop(held)
 		e.drop(awaitGrant(e, behind, "the grant of the waiter behind one that gave up"))
@@ -141,19 +141,19 @@ func cancelRacesRelease(e *env) {
 				cancel()
 			})
 			e.drop(held)
-		case 1: // the cancellation does
+		case 1: // the cancellation comes first
 			g.start(cancel)
 			pause()
 			e.drop(held)
 		case 2:
 			g.start(cancel)
 			e.drop(held)
-		default: // the waiter asks, and is cancelled when its answer comes, or before
+		default: // cancel while the response to the waiter's request is held back
 			fault := b.faults.Inject(Fault{Kind: HangAfter, Op: OpAcquire, Times: 1})
 			e.drop(held)
 			select {
 			case <-fault.Hit():
-			case <-returned: // it was told, and need not ask
+			case <-returned: // the waiter was granted the key by an event
 			}
 			if round%5 == 3 {
 				fault.Remove()
@@ -206,7 +206,7 @@ func manyGiveUpAtOnce(e *env) {
 			}
 		})
 	}
-	e.eventually("all wait", func() bool { return e.history.waiting("k") == crowd })
+	e.eventually("all callers are in the queue", func() bool { return e.history.waiting("k") == crowd })
 	now := time.Now()
 	began.Store(&now)
 	cancel()
@@ -217,10 +217,10 @@ func manyGiveUpAtOnce(e *env) {
 		return len(info.Waiters)
 	}
 	if late.Load() == 0 && left() != 0 {
-		e.fatalf("%d wait, though all have withdrawn", left())
+		e.fatalf("the key has %d waiters after all have withdrawn", left())
 	}
-	// A busy machine may take longer than AcquireLock waits.
-	e.eventually("what was not withdrawn in time is withdrawn", func() bool { return left() == 0 })
+	// Withdrawals that timed out continue in the background.
+	e.eventually("the background withdrawals finish", func() bool { return left() == 0 })
 	e.drop(held)
 	e.free("k")
 }
@@ -238,9 +238,9 @@ func handOverIsPrompt(e *env) {
 		})
 	}
 	if e.notifies {
-		// Subscriptions that do not stand yet would spoil the measurement.
+		// Measure only after the managers have subscribed.
 		for _, m := range lockers {
-			e.eventually("the subscription is asked for", func() bool { return m.faults.Calls(OpListen) > 0 })
+			e.eventually("the manager calls Listen", func() bool { return m.faults.Calls(OpListen) > 0 })
 		}
 	}
 	asked := 0
@@ -269,7 +269,7 @@ func handOverIsPrompt(e *env) {
 	}
 	// Each turn may cost a request, and refreshing the tickets some more.
 	if most := turns * (3 + int(8*took/max(e.props.LivenessWindow, time.Second))); again > most {
-		e.fatalf("%d turns took %d requests to the store, want at most %d", turns, again, most)
+		e.fatalf("%d hand-overs took %d Acquire requests, want at most %d", turns, again, most)
 	}
 }
 
@@ -291,7 +291,7 @@ func droppedWakeUpsAreMadeGood(e *env) {
 	held = e.take(a, "k", want{})
 	first = e.queue(g, &managedLocker{c}, "k", want{})
 	e.drop(held)
-	e.drop(awaitWithin(e, first, e.longestPoll(), "the grant of a waiter that is deaf"))
+	e.drop(awaitWithin(e, first, e.longestPoll(), "the grant of a waiter that gets no events"))
 	g.wait()
 }
 
@@ -301,10 +301,9 @@ func brokenSubscriptionIsRenewed(e *env) {
 	g := e.group()
 	waiter := e.queue(g, &managedLocker{b}, "k", want{})
 	if e.notifies {
-		e.eventually("the subscription is asked for", func() bool { return b.faults.Calls(OpListen) > 0 })
+		e.eventually("the manager calls Listen", func() bool { return b.faults.Calls(OpListen) > 0 })
 	}
-	// The subscription breaks, and cannot be had for a while, in which the key
-	// becomes free.
+	// The key is released while the subscription is down.
 	fault := b.faults.Inject(Fault{Kind: Fail, Op: OpListen})
 	b.faults.BreakListen()
 	if e.notifies {
@@ -315,7 +314,7 @@ func brokenSubscriptionIsRenewed(e *env) {
 	e.drop(awaitWithin(e, waiter, e.longestPoll(), "the grant of a waiter whose subscription was broken"))
 	g.wait()
 
-	// Once it stands again, wake-ups come as before.
+	// After resubscribing, notifications arrive again.
 	if !e.notifies {
 		return
 	}

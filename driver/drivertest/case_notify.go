@@ -12,17 +12,17 @@ import (
 var notifyCases = []Case{
 	{
 		Name: "Backend/ReleaseWakesTheHead", Guarantee: "the contract of Notifier, queue order",
-		Why: "a wake-up that goes to nobody costs a poll interval; one that goes to all costs a herd; one with the wrong grant makes two holders",
+		Why: "a missing notification delays the next waiter, extra ones load the store, and a wrong one creates two holders",
 		run: releaseWakesTheHead,
 	},
 	{
 		Name: "Backend/ReadersAreWokenTogether", Guarantee: "the contract of Notifier, read-write locking",
-		Why: "a reader that is let in and not told of it comes late",
+		Why: "a reader that is admitted without a notification waits for its next poll",
 		run: readersAreWokenTogether,
 	},
 	{
 		Name: "Backend/SubscriptionSaysThatItStands", Guarantee: "the contract of Listen",
-		Why: "core trusts events from EventUp on, and asks by itself for what it may have missed before",
+		Why: "package dlm relies on events only after EventUp",
 		run: subscriptionSaysThatItStands,
 	},
 	{
@@ -32,7 +32,7 @@ var notifyCases = []Case{
 	},
 }
 
-// ear is a Listen call under way.
+// ear collects the events of a running Listen call.
 type ear struct {
 	env    *env
 	cancel context.CancelFunc
@@ -44,8 +44,8 @@ type ear struct {
 	more   chan struct{} // closed and replaced with every event
 }
 
-// hearing says whether the backend can tell of changes. If not, it checks that
-// a manager's waiters are served all the same.
+// hearing reports whether the backend is a Notifier. If not, it checks that a
+// manager's waiters are served by polling.
 func (e *env) hearing() bool {
 	if e.notifies {
 		return true
@@ -55,12 +55,12 @@ func (e *env) hearing() bool {
 	g := e.group()
 	waiter := e.queue(g, b, "k", want{})
 	e.drop(held)
-	e.drop(awaitGrant(e, waiter, "the grant of a waiter that nobody can wake"))
+	e.drop(awaitGrant(e, waiter, "the grant of a waiter on a backend without notifications"))
 	g.wait()
 	return false
 }
 
-// listen subscribes, and returns once the subscription stands.
+// listen subscribes and waits for EventUp.
 func (e *env) listen(cl *client, manager string) *ear {
 	n, _ := driver.As[driver.Notifier](cl.backend)
 	r := &ear{env: e, done: make(chan error, 1), more: make(chan struct{})}
@@ -125,7 +125,7 @@ func (r *ear) wake(n int, key string, owner string, held *driver.HeldError) driv
 		r.env.fatalf("event %d is for %q on %q, want %q on %q", n, event.Lease.Owner, event.Lease.Key, owner, key)
 	}
 	if event.Kind == driver.EventGrant && (held.Ticket == 0 || event.Ticket != held.Ticket) {
-		r.env.fatalf("the grant of %q is for ticket %d, the refusal told ticket %d", owner, event.Ticket, held.Ticket)
+		r.env.fatalf("EventGrant for %q has ticket %d, but the HeldError had ticket %d", owner, event.Ticket, held.Ticket)
 	}
 	return event
 }
@@ -136,7 +136,7 @@ func (e *env) confirm(cl *client, req driver.Request, event driver.Event) driver
 	if event.Kind == driver.EventGrant {
 		told := event.Lease
 		if told.Token != lease.Token || told.Mode != lease.Mode || told.TTL > lease.TTL || told.TTL <= 0 {
-			e.fatalf("the event told of %+v, the grant is %+v", told, lease)
+			e.fatalf("EventGrant carried %+v, but Acquire returned %+v", told, lease)
 		}
 	}
 	return lease
@@ -161,8 +161,7 @@ func releaseWakesTheHead(e *env) {
 	m1.wake(2, "k", "b2", t3)
 	b.withdraw("k", "b2")
 	c.mustRelease(e.confirm(c, c2, m2.wake(2, "k", "c2", t4)))
-	// Events come in order, so once another one is there, no more will come
-	// from before.
+	// Events are ordered, so a last hand-over shows that no extra events were sent.
 	for _, l := range []struct {
 		cl      *client
 		ear     *ear
@@ -197,7 +196,7 @@ func readersAreWokenTogether(e *env) {
 	for _, owner := range owners {
 		event, ok := told[owner]
 		if !ok {
-			e.fatalf("%q was not told of its grant; the events were %+v", owner, told)
+			e.fatalf("%q was not notified of its grant; the events were %+v", owner, told)
 		}
 		b.mustRelease(e.confirm(b, driver.Request{Key: "k", Owner: owner, Mode: driver.Shared}, event))
 	}
@@ -210,12 +209,12 @@ func subscriptionSaysThatItStands(e *env) {
 	a, b := e.open(), e.open()
 	lease := a.grant(driver.Request{Key: "k", Owner: "a"})
 	req := driver.Request{Key: "k", Owner: "b", Manager: "m"}
-	// The waiter comes before its subscription, and the release in between.
+	// The waiter queues, and the key is released, before the subscription starts.
 	b.enqueue(req)
 	a.mustRelease(lease)
 	m := e.listen(b, "m")
 	b.mustRelease(b.grant(req))
-	// A subscription that ended begins anew, on the same client.
+	// The same client can subscribe again.
 	m.cancel()
 	await(e, m.done, "the return of Listen after its context ended")
 	lease = a.grant(driver.Request{Key: "k2", Owner: "a"})
@@ -224,7 +223,7 @@ func subscriptionSaysThatItStands(e *env) {
 	ticket := b.enqueue(req)
 	a.mustRelease(lease)
 	for n := 1; ; n++ {
-		// Old news may come first.
+		// Events for the first key may still arrive.
 		if event := m.event(n); event.Lease.Key == "k2" {
 			b.mustRelease(e.confirm(b, req, m.wake(n, "k2", "b", ticket)))
 			break

@@ -11,20 +11,20 @@ import (
 
 var ownershipCases = slices.Concat(
 	both("LateReleaseSparesTheSuccessor", "ownership",
-		"a release by name alone frees the next holder's lock, and the overlaps go on from there",
+		"a release that checks only the key would free the next holder's lock",
 		lateReleaseSparesTheSuccessor),
 	both("ExpiredGrantIsNotRevived", "ownership, renewal",
-		"a renewal that re-creates a grant, or renews a stranger's, makes two holders",
+		"a renewal that restores an expired grant, or extends another owner's, creates two holders",
 		expiredGrantIsNotRevived),
 	[]Case{
 		{
 			Name: "Backend/StrangersCannotTouchAGrant", Guarantee: "ownership",
-			Why: "whoever guesses half of a grant's identity could free or prolong it",
+			Why: "a caller with only the owner or only the token could release or renew the grant",
 			run: strangersCannotTouchAGrant,
 		},
 		{
 			Name: "Backend/SecondReleaseIsTold", Guarantee: "ownership, release",
-			Why: "a release that always succeeds hides that the lock had long been lost",
+			Why: "a release that always succeeds hides the loss of a lock",
 			run: secondReleaseIsTold,
 		},
 		{
@@ -34,16 +34,16 @@ var ownershipCases = slices.Concat(
 		},
 		{
 			Name: "Manager/LocksOfOtherManagersAreRefused", Guarantee: "ownership",
-			Why: "a handle that strays to another manager must not be released as if it were its own",
+			Why: "a manager must not release or renew another manager's lock",
 			run: locksOfOtherManagersAreRefused,
 		},
 	},
 )
 
-// lapse lets a grant come to its end while its client lives on.
+// lapse lets a grant expire while its client stays alive.
 func (e *env) lapse(l locker, g *grip, granted time.Time) {
 	if raw, ok := l.(*rawLocker); ok && e.props.SessionLeases {
-		// It lasts as long as the session; a manager would now do this.
+		// The grant lasts as long as the session, so release it as a manager would.
 		raw.mustRelease(driver.Lease{Key: "k", Owner: g.owner, Token: g.token})
 		return
 	}
@@ -136,7 +136,7 @@ func secondReleaseIsTold(e *env) {
 	_, err := a.extend(lease, e.long)
 	e.wantLost(err, "a renewal after the release", driver.ReasonTaken)
 	b.mustExtend(next, e.long)
-	// The owner comes back for another turn; its former token is worth nothing.
+	// The owner acquires the key again. Its old token must not match the new grant.
 	b.mustRelease(next)
 	again := a.grant(driver.Request{Key: "k", Owner: "a"})
 	e.wantLost(a.release(lease), "a release with the token of the owner's former grant")

@@ -11,14 +11,14 @@ import (
 
 var queueCases = slices.Concat(
 	both("FirstComeFirstServed", "queue order",
-		"without an order somebody waits for ever",
+		"a waiter could starve",
 		firstComeFirstServed),
 	both("TryDoesNotJumpTheQueue", "queue order",
 		"callers that try in a loop would starve those that wait their turn",
 		tryDoesNotJumpTheQueue),
 	[]Case{{
 		Name: "Backend/RefusalTellsTheState", Guarantee: "the contract of HeldError",
-		Why: "callers plan their next attempt by holder, remaining time and place",
+		Why: "waiters schedule their next poll by the remaining time and their position",
 		run: refusalTellsTheState,
 	}},
 )
@@ -68,7 +68,7 @@ func (e *env) queueFunc(g *group, l locker, key string, w want, use func(*grip))
 
 func tryDoesNotJumpTheQueue(e *env, open func() locker) {
 	if !e.props.FairQueue {
-		// There is no queue to jump, but everybody gets his turn.
+		// Without a fair queue, check only that the waiter is served.
 		a, b := open(), open()
 		held := e.take(a, "k", want{})
 		g := e.group()
@@ -78,8 +78,7 @@ func tryDoesNotJumpTheQueue(e *env, open func() locker) {
 		g.wait()
 		return
 	}
-	// After a release: the key is the waiter's, whether it has called again or
-	// not.
+	// After a release, the key belongs to the waiter even before it polls.
 	a, b := e.open(), open()
 	lease := a.grant(driver.Request{Key: "k", Owner: "a"})
 	waiting := driver.Request{Key: "k", Owner: "w"}
@@ -91,8 +90,7 @@ func tryDoesNotJumpTheQueue(e *env, open func() locker) {
 	a.mustRelease(a.grant(waiting))
 	e.drop(e.take(b, "k", want{}))
 
-	// After an expiry: from before it until the waiter has the key, nobody
-	// else gets it.
+	// After an expiry, a request without a ticket must not overtake the waiter either.
 	e.take(b, "k", want{ttl: e.unit})
 	c, d := open(), open()
 	g := e.group()
@@ -119,10 +117,10 @@ func refusalTellsTheState(e *env) {
 	lease := a.grant(driver.Request{Key: "k", Owner: "a", TTL: ttl})
 	check := func(held *driver.HeldError, position int) {
 		if held.Holder != lease.Owner || held.Token != lease.Token {
-			e.fatalf("the refusal names %q (token %d), the holder is %q (token %d)", held.Holder, held.Token, lease.Owner, lease.Token)
+			e.fatalf("the HeldError names %q (token %d), but the holder is %q (token %d)", held.Holder, held.Token, lease.Owner, lease.Token)
 		}
 		if held.Remaining > lease.TTL && !e.props.SessionLeases {
-			e.fatalf("%v remain of a TTL of %v", held.Remaining, lease.TTL)
+			e.fatalf("Remaining is %v, which is wrong for a TTL of %v", held.Remaining, lease.TTL)
 		}
 		e.wantPosition(held, position)
 	}
@@ -143,7 +141,7 @@ func refusalTellsTheState(e *env) {
 	b.withdraw("k", "w1")
 	check(b.enqueue(driver.Request{Key: "k", Owner: "w3"}), 2)
 	check(b.enqueue(driver.Request{Key: "k", Owner: "w2"}), 1)
-	// He who withdrew comes back at the tail.
+	// An owner that has withdrawn rejoins at the end of the queue.
 	ticket("w1", 3)
 	for _, owner := range []string{"w1", "w2", "w3"} {
 		b.withdraw("k", owner)

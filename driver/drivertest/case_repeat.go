@@ -10,12 +10,12 @@ import (
 var repetitionCases = []Case{
 	{
 		Name: "Backend/RepeatedAcquireReturnsTheGrant", Guarantee: "cleanup after a failed acquisition, the contract of Acquire",
-		Why: "core repeats an unanswered request; if that is refused, or granted anew, the first grant is orphaned",
+		Why: "package dlm repeats a request whose response was lost, and must get the same grant",
 		run: repeatedAcquireReturnsTheGrant,
 	},
 	{
 		Name: "Backend/RepeatedRequestKeepsItsPlace", Guarantee: "queue order, the contract of Acquire",
-		Why: "every waiter repeats its request all the time, and would move to the tail each time",
+		Why: "every poll would move the waiter to the end of the queue",
 		run: repeatedRequestKeepsItsPlace,
 	},
 }
@@ -23,12 +23,12 @@ var repetitionCases = []Case{
 var extendCases = []Case{
 	{
 		Name: "Backend/ExtendAnswersEach", Guarantee: "independent renewals, the contract of Extend",
-		Why: "the keeper renews all locks in one call; one lost lock must not take others along, nor hide among them",
+		Why: "a manager renews its locks in batches, and needs a separate result for each",
 		run: extendAnswersEach,
 	},
 	{
 		Name: "Backend/ExtendNeverShortens", Guarantee: "the contract of Extend, read-write locking",
-		Why: "a renewal that arrives late, or asks for less, would take away time that the holder counts on",
+		Why: "a delayed or shorter renewal would end the lease before the holder's deadline",
 		run: extendNeverShortens,
 	},
 	{
@@ -55,7 +55,7 @@ func repeatedAcquireReturnsTheGrant(e *env) {
 	e.awaitExpiry(granted, lease.TTL)
 	b.refuse(driver.Request{Key: "k", Owner: "b"})
 	if info, ok := a.inspect("k"); ok && (len(info.Holders) != 1 || len(info.Waiters) != 0) {
-		e.fatalf("one owner that repeats itself makes %d holders and %d waiters", len(info.Holders), len(info.Waiters))
+		e.fatalf("repeated requests of one owner created %d holders and %d waiters", len(info.Holders), len(info.Waiters))
 	}
 	a.mustRelease(lease)
 	b.mustRelease(b.grant(driver.Request{Key: "k", Owner: "b"}))
@@ -73,7 +73,7 @@ func repeatedRequestKeepsItsPlace(e *env) {
 		e.wantPosition(c.enqueue(second), 2)
 	}
 	if info, ok := a.inspect("k"); ok && len(info.Waiters) != 2 {
-		e.fatalf("two owners that repeat themselves make %d waiters", len(info.Waiters))
+		e.fatalf("repeated requests of two owners created %d waiters", len(info.Waiters))
 	}
 	a.mustRelease(lease)
 	if e.props.FairQueue {
@@ -91,7 +91,7 @@ func (e *env) wantPosition(held *driver.HeldError, position int) {
 		return
 	}
 	if held.Position != position {
-		e.fatalf("place %d in the queue, want %d", held.Position, position)
+		e.fatalf("queue position is %d, want %d", held.Position, position)
 	}
 }
 
@@ -123,7 +123,7 @@ func extendAnswersEach(e *env) {
 	}
 	entries := []entry{
 		{"a grant released before", released, true},
-		{"a good grant at the second place", good1, false},
+		{"a valid grant early in the batch", good1, false},
 		{"somebody else's grant", driver.Lease{Key: "foreign", Owner: "a", Token: foreign.Token}, true},
 		{"a grant that has expired", lapsing, true},
 		{"a key that nobody ever held", driver.Lease{Key: "never", Owner: "a", Token: 1}, true},
@@ -133,7 +133,7 @@ func extendAnswersEach(e *env) {
 	}
 	entries = append(entries,
 		entry{"a good grant with the wrong token", driver.Lease{Key: "good2", Owner: "a", Token: good2.Token + 1000}, true},
-		entry{"a good grant at the last place", good2, false},
+		entry{"a valid grant at the end of the batch", good2, false},
 	)
 	batch := make([]driver.Renewal, len(entries))
 	for i, entry := range entries {
@@ -163,7 +163,7 @@ func extendAnswersEach(e *env) {
 		b.mustRelease(b.grant(driver.Request{Key: "foreign", Owner: "c"}))
 	}
 	a.mustRelease(a.grant(driver.Request{Key: "never", Owner: "c"}))
-	// An empty batch is no fault.
+	// An empty batch is allowed.
 	a.extendAll(nil)
 }
 
@@ -188,17 +188,17 @@ func ttlIsKept(e *env) {
 	a, b := e.open(), e.open()
 	check := func(ttl time.Duration, remaining time.Duration, since time.Time, what string) {
 		if e.props.SessionLeases {
-			return // that is the session's time
+			return // Remaining describes the session
 		}
 		slack := e.rounding()
 		if !e.exact() {
 			slack = max(slack, drift(ttl))
 		}
 		if most := ttl + slack; remaining > most {
-			e.fatalf("%s: %v remain of a TTL of %v", what, remaining, ttl)
+			e.fatalf("%s: Remaining is %v, more than the TTL of %v", what, remaining, ttl)
 		}
 		if least := ttl - time.Since(since) - slack; remaining < least {
-			e.fatalf("%s: %v remain of a TTL of %v after %v", what, remaining, ttl, time.Since(since))
+			e.fatalf("%s: Remaining is %v, too little for a TTL of %v after %v", what, remaining, ttl, time.Since(since))
 		}
 	}
 	ttls := []time.Duration{2 * time.Second, 90 * time.Second, 10 * time.Minute, 25 * time.Hour, 300 * 24 * time.Hour}
@@ -218,7 +218,7 @@ func ttlIsKept(e *env) {
 				if info, ok := a.inspect(req.Key); ok && len(info.Holders) == 1 {
 					check(lease.TTL, info.Holders[0].Remaining, since, what)
 					if have := info.Holders[0].TTL; have != lease.TTL && !e.props.SessionLeases {
-						e.fatalf("%s: Inspect tells TTL %v, the lease %v", what, have, lease.TTL)
+						e.fatalf("%s: Inspect reports a TTL of %v, but the lease has %v", what, have, lease.TTL)
 					}
 				}
 				if held := b.refuse(driver.Request{Key: req.Key, Owner: "b"}); held.Remaining > 0 {

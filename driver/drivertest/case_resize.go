@@ -14,32 +14,32 @@ import (
 var resizeCases = []Case{
 	{
 		Name: "Backend/HigherLimitLetsWaitersIn", Guarantee: "mutual exclusion, queue order, the contract of Resizer",
-		Why: "those who wait for a permit would wait on beside free ones, or lose their place to who made room",
+		Why: "waiters would not get the new permits, or would be overtaken",
 		run: higherLimitLetsWaitersIn,
 	},
 	{
 		Name: "Backend/LowerLimitSparesHolders", Guarantee: "mutual exclusion, ownership, queue order, the contract of Resizer",
-		Why: "a change of the limit would take permits from those who work, or let others in beside too many of them",
+		Why: "lowering the limit would revoke permits in use, or admit too many holders",
 		run: lowerLimitSparesHolders,
 	},
 	{
 		Name: "Backend/ResizeWakesWaiters", Guarantee: "the contract of Resizer and Notifier",
-		Why: "a waiter that is let in and not told of it comes late",
+		Why: "a waiter that is admitted without a notification waits for its next poll",
 		run: resizeWakesWaiters,
 	},
 	{
 		Name: "Backend/ResizeIsRepeatable", Guarantee: "the contract of Resizer",
-		Why: "core repeats an unanswered request, and one that is delayed on its way would undo a later change",
+		Why: "a repeated or delayed resize would undo a later one",
 		run: resizeIsRepeatable,
 	},
 	{
 		Name: "Backend/LapsedWaiterAgrees", Guarantee: "cleanup after a failed acquisition, the contract of Resizer",
-		Why: "a waiter that was stopped while the limit went up and down would be refused for naming the one in force",
+		Why: "a waiter that paused during a resize would be refused although it uses the current limit",
 		run: lapsedWaiterAgrees,
 	},
 	{
 		Name: "Backend/ResizeStorm", Guarantee: "mutual exclusion, rising tokens, waiter liveness",
-		Why: "a permit too many in the moment of the change is found by the thousandth caller",
+		Why: "an extra permit during a resize shows only under load",
 		run: resizeStorm,
 	},
 }
@@ -52,18 +52,18 @@ var managerResizeCases = []Case{
 	},
 	{
 		Name: "Manager/UnansweredResize", Guarantee: "cleanup after a failed acquisition",
-		Why: "a change whose answer got lost would be made twice, or leave a ticket of nobody",
+		Why: "a resize whose response was lost would be applied twice, or leave a ticket behind",
 		run: unansweredResize,
 	},
 	{
 		Name: "Manager/LocksAreNotResized", Guarantee: "mutual exclusion",
-		Why: "whoever takes a lock counts on being alone, whatever others take for a semaphore",
+		Why: "the holder of a plain lock must stay alone, even if another caller resizes the key",
 		run: locksAreNotResized,
 	},
 }
 
-// resizes says whether the backend can change a limit. If not, it checks that a manager
-// tells what is in force, without asking twice.
+// resizes reports whether the backend supports Resize. If not, it checks that a
+// manager returns a LimitError after one request.
 func (e *env) resizes() bool {
 	if e.props.Resize || !e.props.Permits {
 		return e.props.Resize
@@ -80,7 +80,7 @@ func (e *env) resizes() bool {
 	return false
 }
 
-// resize asks for "k" with a limit that is to be put in force.
+// resize acquires "k" and changes its limit.
 func (m *managed) resize(limit int) (*dlm.Lock, error) {
 	return m.Acquire(m.env.within(m.env.patience), "k", m.env.long, &dlm.AcquireOptions{Limit: limit, Resize: true})
 }
@@ -95,7 +95,7 @@ func (cl *client) resizeRefused(req driver.Request, from int) *driver.HeldError 
 	lease, err := cl.resize(req, from)
 	held, ok := errors.AsType[*driver.HeldError](err)
 	if !ok {
-		cl.env.fatalf("limit %d in the place of %d for %q: %+v, %v, want a HeldError", req.Limit, from, req.Owner, lease, err)
+		cl.env.fatalf("Resize to %d from %d by %q returned %+v, %v; want a HeldError", req.Limit, from, req.Owner, lease, err)
 	}
 	return held
 }
@@ -110,11 +110,11 @@ func (cl *client) disagrees(want, have int) {
 	}
 }
 
-// inForce checks the limit, and how many hold the key and wait.
+// inForce checks the key's limit and its numbers of holders and waiters.
 func (cl *client) inForce(limit, holders, waiters int) {
 	info, ok := cl.inspect("k")
 	if ok && (info.Limit != limit || len(info.Holders) != holders || len(info.Waiters) != waiters) {
-		cl.env.fatalf("%d hold the key and %d wait, with limit %d; want %d, %d, and %d",
+		cl.env.fatalf("the key has %d holders, %d waiters and limit %d; want %d, %d and %d",
 			len(info.Holders), len(info.Waiters), info.Limit, holders, waiters, limit)
 	}
 }
@@ -129,7 +129,7 @@ func higherLimitLetsWaitersIn(e *env) {
 		b.enqueue(permitFor(fmt.Sprint("w", i), 2))
 	}
 	a.resizeRefused(permitFor("new", 4), 2)
-	// Two of those who waited have entered, and need not know why.
+	// Two waiters are admitted, although they still send the old limit.
 	w0, w1 := b.grant(permitFor("w0", 2)), b.grant(permitFor("w1", 2))
 	b.enqueue(permitFor("w2", 2))
 	a.enqueue(permitFor("new", 4))
@@ -138,7 +138,7 @@ func higherLimitLetsWaitersIn(e *env) {
 	b.disagrees(2, 4)
 	first = a.mustExtend(first, e.long)
 	if again := b.grant(permitFor("h2", 2)); again.Token != second.Token {
-		e.fatalf("asked for again, a permit has token %d, and had %d", again.Token, second.Token)
+		e.fatalf("a repeated Acquire returned token %d, want %d", again.Token, second.Token)
 	}
 	a.mustRelease(first)
 	a.enqueue(permitFor("new", 4))
@@ -149,21 +149,21 @@ func higherLimitLetsWaitersIn(e *env) {
 		b.mustRelease(l)
 	}
 
-	// With room for everybody, the new one enters at once, after those before it.
+	// With room foreverybody, the new one enters at once, after those before it.
 	held := a.grant(permitFor("h", 2))
 	a.mustRelease(a.grant(permitFor("other", 2)))
 	late, err := b.resize(permitFor("now", 3), 2)
 	if err != nil || late.Token <= held.Token {
-		e.fatalf("limit 3 in the place of 2, with room: %+v, %v", late, err)
+		e.fatalf("Resize from 2 to 3 returned %+v, %v; want a grant with a higher token", late, err)
 	}
 	a.mustRelease(a.grant(permitFor("third", 3)))
-	// When nobody uses the key any more, the limit is open again.
+	// A key without holders or waiters accepts any limit.
 	a.mustRelease(held)
 	a.mustRelease(late)
 	a.mustRelease(a.grant(permitFor("x", 2)))
 	free, err := a.resize(permitFor("free", 5), 2)
 	if err != nil {
-		e.fatalf("a free key with limit 5 in the place of another: %w", err)
+		e.fatalf("Resize of a free key: %w", err)
 	}
 	a.disagrees(2, 5)
 	a.mustRelease(free)
@@ -186,10 +186,10 @@ func lowerLimitSparesHolders(e *env) {
 	for i, l := range held {
 		a.mustExtend(l, e.long)
 		if again := a.grant(permitFor(l.Owner, 4)); again.Token != l.Token {
-			e.fatalf("asked for again, a permit has token %d, and had %d", again.Token, l.Token)
+			e.fatalf("a repeated Acquire returned token %d, want %d", again.Token, l.Token)
 		}
 		if i == 3 {
-			break // the others are below
+			break // the last holder is released below
 		}
 		b.enqueue(permitFor("w", 4))
 		a.refuse(permitFor("try", 2))
@@ -241,34 +241,34 @@ func resizeIsRepeatable(e *env) {
 	granted := func(req driver.Request, from int) driver.Lease {
 		lease, err := b.resize(req, from)
 		if err != nil {
-			e.fatalf("limit %d in the place of %d for %q: %w", req.Limit, from, req.Owner, err)
+			e.fatalf("Resize to %d from %d by %q: %w", req.Limit, from, req.Owner, err)
 		}
 		return lease
 	}
 	first := granted(permitFor("first", 3), 2)
 	if again := granted(permitFor("first", 3), 2); again.Token != first.Token {
-		e.fatalf("asked for again, the permit has token %d, and had %d", again.Token, first.Token)
+		e.fatalf("a repeated Resize returned token %d, want %d", again.Token, first.Token)
 	}
 	second := granted(permitFor("second", 4), 3)
-	// Those that come late find another limit than the one that they would replace.
+	// A delayed request names a limit that is no longer current.
 	for _, from := range []int{2, 3} {
 		lease, err := b.resize(permitFor("stranger", 5), from)
 		if err == nil {
-			e.fatalf("limit 5 was put in the place of %d, where 4 is in force: %+v", from, lease)
+			e.fatalf("Resize from %d to 5 succeeded although the limit is 4: %+v", from, lease)
 		}
 		e.wantLimit(err, 5, 4)
 	}
 	a.inForce(4, 3, 0)
-	b.mustRelease(granted(permitFor("same", 4), 3)) // the wanted one is in force
-	// Or they are from owners that are there already.
+	b.mustRelease(granted(permitFor("same", 4), 3)) // the limit is already 4
+	// A repeated request comes from an owner that already has a grant or ticket.
 	third := b.resizeRefused(permitFor("third", 2), 4)
 	b.resizeRefused(permitFor("fourth", 3), 2)
 	for _, from := range []int{2, 3, 4} {
 		if again := granted(permitFor("second", 4), from); again.Token != second.Token {
-			e.fatalf("asked for again, the permit has token %d, and had %d", again.Token, second.Token)
+			e.fatalf("a repeated Resize returned token %d, want %d", again.Token, second.Token)
 		}
 		if again := b.resizeRefused(permitFor("third", 2), from); again.Ticket != third.Ticket {
-			e.fatalf("asked for again, the ticket is %d, and was %d", again.Ticket, third.Ticket)
+			e.fatalf("a repeated Resize returned ticket %d, want %d", again.Ticket, third.Ticket)
 		}
 		a.inForce(3, 3, 2)
 		a.disagrees(2, 3)
@@ -287,11 +287,11 @@ func lapsedWaiterAgrees(e *env) {
 	a, b := e.open(), e.open()
 	held := []driver.Lease{a.grant(permitFor("h1", 2)), a.grant(permitFor("h2", 2))}
 	b.enqueue(permitFor("w", 2))
-	// Its ticket lapses, and is still there.
+	// The ticket lapses, but is still stored.
 	time.Sleep(e.props.LivenessWindow)
 	lease, err := a.resize(permitFor("up", 3), 2)
 	if err != nil {
-		e.fatalf("limit 3 in the place of 2, with room: %w", err)
+		e.fatalf("Resize from 2 to 3 with a free permit: %w", err)
 	}
 	for _, l := range append(held, lease) {
 		a.mustRelease(l)
@@ -303,7 +303,7 @@ func lapsedWaiterAgrees(e *env) {
 	a.mustRelease(again)
 }
 
-// resizeStorm relies on the history, which knows which limits were in force.
+// resizeStorm resizes under load. The history checks the number of holders.
 func resizeStorm(e *env) {
 	if !e.resizes() {
 		return
@@ -366,14 +366,14 @@ func resizeUnderLoad(e *env) {
 		g.start(func() {
 			l, err := m.resize(limit)
 			if err != nil {
-				e.fatalf("limit %d where another is in force: %w", limit, err)
+				e.fatalf("Acquire with Resize to limit %d: %w", limit, err)
 			}
 			resized <- l
 		})
-		e.eventually("the one who resizes waits", func() bool { return e.history.queued("k") > before })
+		e.eventually("the resizing caller is in the queue", func() bool { return e.history.queued("k") > before })
 	}
 	resize(3)
-	third := awaitGrant(e, waiting[0], "the grant of a waiter that there is room for now")
+	third := awaitGrant(e, waiting[0], "the grant of a waiter after the limit was raised")
 	_, err := others[0].try("k", old)
 	e.wantLimit(err, 2, 3)
 	resize(2)
@@ -381,7 +381,7 @@ func resizeUnderLoad(e *env) {
 	for _, ch := range waiting[1:] {
 		select {
 		case <-ch:
-			e.fatalf("one entered beside two, with limit 2")
+			e.fatalf("a third caller got a permit although the limit is 2")
 		default:
 		}
 	}
@@ -391,7 +391,7 @@ func resizeUnderLoad(e *env) {
 		e.drop(awaitGrant(e, ch, "the grant of a waiter with the old limit"))
 	}
 	for range 2 {
-		m.unlock(awaitGrant(e, resized, "the grant of one who has resized"))
+		m.unlock(awaitGrant(e, resized, "the grant of a resizing caller"))
 	}
 	g.wait()
 	e.free("k")
@@ -424,7 +424,7 @@ func unansweredResize(e *env) {
 		fault := m.faults.Inject(Fault{Kind: kind, Op: OpResize})
 		l, err := m.Acquire(e.within(e.unit/2), "k", e.long, &dlm.AcquireOptions{Limit: 3, Resize: true})
 		if err == nil {
-			e.fatalf("a resize without an answer: %v", l)
+			e.fatalf("a resize without a response returned the lock %v", l)
 		}
 		fault.Remove()
 		e.drop(held)
@@ -452,6 +452,6 @@ func locksAreNotResized(e *env) {
 	e.wantLimit(err, 1, 3)
 	e.drop(held)
 	if n := m.faults.Calls(OpResize); n != 0 {
-		e.fatalf("%d times the limit of a lock was to be changed", n)
+		e.fatalf("the manager sent %d Resize requests that involve limit 1", n)
 	}
 }

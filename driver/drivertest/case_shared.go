@@ -13,19 +13,19 @@ var sharedCases = slices.Concat(
 		"readers that take turns behind a writer are as slow as writers",
 		readersEnterTogether),
 	both("ReaderDoesNotPassAWaitingWriter", "read-write locking, queue order",
-		"where readers keep coming, a writer would wait for ever",
+		"a steady stream of readers would starve a writer",
 		readerDoesNotPassAWaitingWriter),
 	both("ShorterReaderDoesNotShorten", "read-write locking, renewal",
-		"readers that share one expiry lose their locks with the shortest of them, or keep a dead one alive",
+		"readers with a common expiry would lose their locks early, or keep a dead reader's lock alive",
 		shorterReaderDoesNotShorten),
 )
 
 var permitCases = slices.Concat(
 	both("PermitsOfTheDeadComeBack", "semaphore limits, renewal",
-		"every crash would cost a permit for good",
+		"every crash would lose a permit permanently",
 		permitsOfTheDeadComeBack),
 	both("LimitsMustAgree", "semaphore limits",
-		"with callers that differ about the limit nobody knows how many hold the key",
+		"callers with different limits could exceed the lower one",
 		limitsMustAgree),
 )
 
@@ -53,9 +53,9 @@ func readersEnterTogether(e *env, open func() locker) {
 		e.denied(lockers[1], "k", want{shared: true})
 		select {
 		case <-late:
-			e.fatalf("a reader passed a writer that came before it")
+			e.fatalf("a reader overtook a writer in the queue")
 		case <-second:
-			e.fatalf("a writer entered beside readers")
+			e.fatalf("a writer got the key while readers hold it")
 		default:
 		}
 	}
@@ -82,7 +82,7 @@ func readerDoesNotPassAWaitingWriter(e *env, open func() locker) {
 	w := awaitGrant(e, writer, "the grant of the writer")
 	select {
 	case <-second:
-		e.fatalf("a reader entered beside the writer")
+		e.fatalf("a reader got the key while a writer holds it")
 	default:
 	}
 	e.drop(w)
@@ -125,7 +125,7 @@ func permitsOfTheDeadComeBack(e *env, open func() locker) {
 	granted := time.Now()
 	e.deniedUntil(expiry, c, "k", want{limit: 2})
 	b.die()
-	// One holder lives on and renews its own permit, not that of the other.
+	// Renewing one permit must not renew the other.
 	if err := first.extend(e.long); err != nil {
 		e.fatalf("one of two holders cannot renew: %w", err)
 	}
@@ -171,7 +171,7 @@ func limitsMustAgree(e *env, open func() locker) {
 	}
 	e.drop(e.take(b, "k", want{limit: 3}))
 	e.drop(first)
-	// Whoever waits counts too.
+	// Waiters also fix the limit.
 	second := e.take(a, "k", want{limit: 2})
 	third := e.take(a, "k", want{limit: 2})
 	g := e.group()
@@ -181,7 +181,7 @@ func limitsMustAgree(e *env, open func() locker) {
 	disagree(want{limit: 4}, 2)
 	e.drop(awaitGrant(e, waiter, "the grant of the waiter"))
 	g.wait()
-	// Nobody uses the key any more, so the limit is open again.
+	// A key without holders or waiters accepts any limit.
 	e.drop(e.take(b, "k", want{limit: 4}))
 	e.drop(e.take(b, "k", want{}))
 }
@@ -193,6 +193,6 @@ func (e *env) wantLimit(err error, want, have int) {
 		e.fatalf("a request with limit %d on a key in use with limit %d: %v, want a LimitError", want, have, err)
 	}
 	if limit.Want != want || limit.Have != have || limit.Key != "k" {
-		e.fatalf("the LimitError says want %d, have %d of %q; asked for %d of \"k\", in use with %d", limit.Want, limit.Have, limit.Key, want, have)
+		e.fatalf("the LimitError has Want %d, Have %d and Key %q; want %d, %d and \"k\"", limit.Want, limit.Have, limit.Key, want, have)
 	}
 }

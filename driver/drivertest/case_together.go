@@ -16,7 +16,7 @@ import (
 var togetherCases = []Case{
 	{
 		Name: "Backend/AllOrNone", Guarantee: "mutual exclusion, cleanup after a failed acquisition, the contract of MultiAcquirer",
-		Why: "keys that are taken though another was refused are held by nobody, and keep everybody out",
+		Why: "a partly granted request would block keys that nobody uses",
 		run: allOrNone,
 	},
 	{
@@ -26,12 +26,12 @@ var togetherCases = []Case{
 	},
 	{
 		Name: "Backend/AllIsRepeatable", Guarantee: "rising tokens, cleanup after a failed acquisition, the contract of MultiAcquirer",
-		Why: "core repeats an unanswered request; if that is refused, or granted anew, the first grants are orphaned",
+		Why: "package dlm repeats a request whose response was lost, and must get the same grants",
 		run: allIsRepeatable,
 	},
 	{
 		Name: "Backend/AllStorm", Guarantee: "mutual exclusion, rising tokens",
-		Why: "keys that are taken one after another, and not in one step, block or deceive those who come from the other end",
+		Why: "an AcquireAll that is not atomic shows only under load",
 		run: allStorm,
 	},
 }
@@ -39,12 +39,12 @@ var togetherCases = []Case{
 var managerTogetherCases = []Case{
 	{
 		Name: "Manager/SeveralKeysInOneStep", Guarantee: "mutual exclusion, cleanup after a failed acquisition",
-		Why: "core that does not use the step pays a round trip for each key; one that trusts it too far gives half of the keys",
+		Why: "a manager must acquire the keys in one request, and hold all or none of them",
 		run: severalKeysInOneStep,
 	},
 	{
 		Name: "Manager/UnansweredStepLeavesNothing", Guarantee: "cleanup after a failed acquisition",
-		Why: "grants whose answer was lost are held by nobody, on all of the keys",
+		Why: "grants whose response was lost would block all their keys until they expire",
 		run: unansweredStepLeavesNothing,
 	},
 }
@@ -65,7 +65,7 @@ func (e *env) together(n int) []string {
 	return keys
 }
 
-// forAll makes a request for each key, of owners that begin with a name.
+// forAll returns one request per key, each with the owner name/key.
 func forAll(name string, keys []string, ttl time.Duration) []driver.Request {
 	var reqs []driver.Request
 	for _, key := range keys {
@@ -106,11 +106,11 @@ func allOrNone(e *env) {
 	for _, key := range keys {
 		held := b.refuseAll(key, forAll("b", []string{free, key}, 0)...)
 		if held.Holder != "a/"+key || held.Token == 0 {
-			e.fatalf("the refusal of %q says %+v", key, held)
+			e.fatalf("the HeldError for %q does not name its holder and token: %+v", key, held)
 		}
-		// Not to know it is no fault.
+		// Remaining may be unknown.
 		if left := held.Remaining; left > 0 && (left < e.long/2 || left > leases[0].TTL) && !e.props.SessionLeases {
-			e.fatalf("of a TTL of %v for %q %v are left", leases[0].TTL, key, left)
+			e.fatalf("the TTL of the grant is %v, but the HeldError for %q has Remaining %v", leases[0].TTL, key, left)
 		}
 		b.refuse(driver.Request{Key: key, Owner: "b"})
 	}
@@ -121,7 +121,7 @@ func allOrNone(e *env) {
 	}
 	nothing()
 
-	// Whichever of them is held, and however.
+	// One held key refuses the request, whatever its position and mode.
 	for i, key := range keys {
 		other := driver.Request{Key: key, Owner: e.name("holder")}
 		if e.props.SharedMode && i%2 == 1 {
@@ -136,7 +136,7 @@ func allOrNone(e *env) {
 		permit := b.grant(driver.Request{Key: keys[1], Owner: "permit", Limit: 2})
 		_, err := a.acquireAll(forAll("p", keys, 0)...)
 		if limit, ok := errors.AsType[*driver.LimitError](err); !ok || limit.Key != keys[1] || limit.Have != 2 || limit.Want != 1 {
-			e.fatalf("keys of which one is in use with another limit: %v, want a LimitError", err)
+			e.fatalf("AcquireAll with a key that is a semaphore: %v, want a LimitError", err)
 		}
 		b.mustRelease(permit)
 		nothing()
@@ -144,13 +144,13 @@ func allOrNone(e *env) {
 	if e.props.SessionLeases {
 		return
 	}
-	// What has expired is free, and has a larger token the next time.
+	// Expired keys are free, and get larger tokens.
 	old := a.grantAll(forAll("old", keys, e.unit)...)
 	e.awaitExpiry(time.Now(), old[0].TTL)
 	leases = b.grantAll(forAll("new", keys, 0)...)
 	for i, l := range leases {
 		if l.Token <= old[i].Token {
-			e.fatalf("token %d of %q after %d", l.Token, l.Key, old[i].Token)
+			e.fatalf("token %d of %q is not above the previous token %d", l.Token, l.Key, old[i].Token)
 		}
 		e.wantLost(a.release(old[i]), "the release of an expired grant")
 		b.mustRelease(l)
@@ -201,8 +201,8 @@ func allWaitTheirTurn(e *env) {
 	}
 }
 
-// refuseAllOrLate is refuseAll, unless a ticket that was taken after asked may have
-// lapsed meanwhile: then it says so, and what was granted is given back.
+// refuseAllOrLate is refuseAll for a key whose waiter last polled at asked. If that
+// ticket may have lapsed, it accepts and releases the grants, and returns false.
 func (cl *client) refuseAllOrLate(asked time.Time, key string, reqs ...driver.Request) bool {
 	leases, err := cl.acquireAll(reqs...)
 	life := cl.env.ticketLife()
@@ -213,7 +213,7 @@ func (cl *client) refuseAllOrLate(asked time.Time, key string, reqs ...driver.Re
 		return false
 	}
 	if held, ok := errors.AsType[*driver.HeldError](err); !ok || held.Key != key {
-		cl.env.fatalf("%v, want the refusal of %q, for which another waits", err, key)
+		cl.env.fatalf("AcquireAll: %v, want a HeldError for %q, which has a waiter", err, key)
 	}
 	return true
 }
@@ -243,15 +243,15 @@ func allIsRepeatable(e *env) {
 	for _, key := range keys {
 		b.refuse(driver.Request{Key: key, Owner: "b"})
 	}
-	// One that has gone is granted anew, and the others stay.
+	// A released key gets a new grant, and the others keep theirs.
 	a.mustRelease(leases[1])
 	for i, l := range a.grantAll(again...) {
 		if (l.Token == leases[i].Token) != (i != 1) {
-			e.fatalf("asked for again, %q has token %d, and had %d", l.Key, l.Token, leases[i].Token)
+			e.fatalf("after a repeated AcquireAll, %q has token %d and had %d; only a released key gets a new one", l.Key, l.Token, leases[i].Token)
 		}
 		leases[i] = l
 	}
-	// One that another has is refused, and the others stay until they are released.
+	// If another owner holds one key, the request is refused, but existing grants stay.
 	a.mustRelease(leases[1])
 	other := b.grant(driver.Request{Key: keys[1], Owner: "b"})
 	a.refuseAll(keys[1], again...)
@@ -265,7 +265,7 @@ func allIsRepeatable(e *env) {
 	}
 }
 
-// allStorm relies on the history, which knows every grant.
+// allStorm acquires overlapping key sets under load. The history detects two holders.
 func allStorm(e *env) {
 	keys := e.together(5)
 	if keys == nil {
@@ -284,7 +284,7 @@ func allStorm(e *env) {
 				some := slices.Clone(keys)
 				rnd.Shuffle(len(some), func(i, j int) { some[i], some[j] = some[j], some[i] })
 				name := e.name("o")
-				if w == 0 { // among those who want one
+				if w == 0 { // one worker acquires single keys
 					cl.mustRelease(cl.wait(driver.Request{Key: some[0], Owner: name}))
 					continue
 				}
@@ -304,7 +304,7 @@ func allStorm(e *env) {
 	}
 	g.wait()
 	if slices.Max(wins) == 0 {
-		e.fatalf("nobody got free keys")
+		e.fatalf("no caller acquired the free keys")
 	}
 }
 
@@ -321,7 +321,7 @@ func severalKeysInOneStep(e *env) {
 		e.fatalf("AcquireMulti: %w", err)
 	}
 	if n := m.faults.AllCalls() - calls; n != 1 || m.faults.Calls(OpAcquireAll) != 1 {
-		e.fatalf("%d calls for %d keys, %d of them for all", n, len(keys), m.faults.Calls(OpAcquireAll))
+		e.fatalf("the manager made %d calls for %d keys, including %d AcquireAll; want one AcquireAll only", n, len(keys), m.faults.Calls(OpAcquireAll))
 	}
 	for _, key := range keys {
 		e.denied(other, key, want{})
@@ -342,7 +342,7 @@ func severalKeysInOneStep(e *env) {
 	g.start(func() {
 		l, err := dlm.AcquireMulti(e.within(e.patience), direct, keys, e.long)
 		if err != nil {
-			e.fatalf("AcquireMulti of keys of which one was held: %w", err)
+			e.fatalf("AcquireMulti that had to wait for one key: %w", err)
 		}
 		if err := l.Release(e.within(e.patience)); err != nil {
 			e.fatalf("release: %w", err)
@@ -356,8 +356,8 @@ func severalKeysInOneStep(e *env) {
 	}
 }
 
-// manageItself is manage for what asks for a [*dlm.Manager]. If the manager is
-// another one, it counts as none.
+// manageItself is manage for functions that check for a [*dlm.Manager]. It returns
+// that type, unless a test has replaced the manager.
 func (e *env) manageItself() (*managed, dlm.LockManager) {
 	m := e.manage(quick())
 	if direct, ok := m.manager.(*dlm.Manager); ok {
@@ -373,7 +373,7 @@ func unansweredStepLeavesNothing(e *env) {
 	}
 	m, direct := e.manageItself()
 	for _, kind := range []FaultKind{Refuse, Fail, Swallow} {
-		// Asked again, the store gives the grants that it made before.
+		// The repeated request returns what the store has already granted.
 		m.faults.Inject(Fault{Kind: kind, Op: OpAcquireAll, Times: 2})
 		l, err := dlm.TryMulti(e.within(e.patience), direct, keys, e.long)
 		if err != nil {
@@ -403,7 +403,7 @@ func unansweredStepLeavesNothing(e *env) {
 	fault := m.faults.Inject(Fault{Kind: Swallow, Op: OpAcquireAll})
 	lost := m.faults.Inject(Fault{Kind: Fail, Op: OpWithdraw, Times: 2})
 	if _, err := dlm.AcquireMulti(e.within(e.unit/2), direct, keys, e.long); !errors.Is(err, dlm.ErrIndeterminate) {
-		e.fatalf("AcquireMulti of which not all traces could be removed: %v, want ErrIndeterminate", err)
+		e.fatalf("AcquireMulti whose withdrawal failed: %v, want ErrIndeterminate", err)
 	}
 	await(e, lost.Hit(), "a withdrawal")
 	fault.Remove()

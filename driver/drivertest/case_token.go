@@ -14,7 +14,7 @@ var tokenCases = slices.Concat(
 	[]Case{
 		{
 			Name: "Backend/TokensRiseAfterTheRecordIsGone", Guarantee: "rising tokens",
-			Why: "a counter that lives and dies with the key's record begins again below the tokens in use",
+			Why: "a counter that is deleted with the key's record would restart below the tokens in use",
 			run: tokensRiseAfterTheRecordIsGone,
 		},
 		{
@@ -42,7 +42,7 @@ func tokensRiseAfterTheRecordIsGone(e *env) {
 	var last int64
 	check := func(lease driver.Lease) {
 		if lease.Token <= last {
-			e.fatalf("token %d follows %d", lease.Token, last)
+			e.fatalf("token %d is not above the previous token %d", lease.Token, last)
 		}
 		last = lease.Token
 	}

@@ -12,17 +12,17 @@ import (
 
 var withdrawCases = slices.Concat(
 	both("RefusalLeavesNothing", "cleanup after a failed acquisition, semaphore limits",
-		"an attempt that failed would be granted later, to nobody",
+		"the key would later be granted to a caller that has left",
 		refusalLeavesNothing),
 	[]Case{
 		{
 			Name: "Backend/WithdrawnTicketIsSkipped", Guarantee: "cleanup after a failed acquisition, acquisition",
-			Why: "a waiter that gave up would be promoted, and the key lie idle until its grant ends",
+			Why: "the key would be handed to a cancelled waiter and stay unused",
 			run: withdrawnTicketIsSkipped,
 		},
 		{
 			Name: "Backend/WithdrawnGrantIsFreed", Guarantee: "cleanup after a failed acquisition",
-			Why: "after an unanswered request core withdraws without knowing whether it has a grant, a ticket or nothing",
+			Why: "after a lost response, package dlm withdraws without knowing whether it has a grant or a ticket",
 			run: withdrawnGrantIsFreed,
 		},
 		{
@@ -86,7 +86,7 @@ func withdrawnGrantIsFreed(e *env) {
 	b.enqueue(driver.Request{Key: "k", Owner: "b"})
 	b.enqueue(driver.Request{Key: "k", Owner: "c"})
 	a.withdraw("k", "a")
-	// The key is b's, which does not know of it yet, and gives up.
+	// The key was handed to b, which withdraws before it learns that.
 	b.withdraw("k", "b")
 	b.mustRelease(b.grant(driver.Request{Key: "k", Owner: "c"}))
 	a.mustRelease(a.grant(driver.Request{Key: "k", Owner: "d"}))
@@ -148,14 +148,14 @@ func doneContextHasNoEffect(e *env) {
 func callsEndWithTheirContexts(e *env) {
 	cl := e.open()
 	lease := cl.grant(driver.Request{Key: "k", Owner: "a"})
-	const given = "Acquire of a held key" // its owner gives up beside it
+	const given = "Acquire of a held key" // races with the withdrawal of the same owner
 	extend := func(ctx context.Context) []driver.Renewal {
 		// In any other call, the deadline may fall between entries that are sent separately.
 		failsAsAWhole := ctx.Err() != nil || e.frozen.Load()
 		batch := []driver.Renewal{{Lease: lease}, {Lease: lease}}
 		cl.backend.Extend(ctx, batch)
 		if failsAsAWhole && (batch[0].Err == nil) != (batch[1].Err == nil) {
-			e.fatalf("one failed call to Extend answered %v and %w", batch[0].Err, batch[1].Err)
+			e.fatalf("a failed Extend must fail every entry, but returned %v and %w", batch[0].Err, batch[1].Err)
 		}
 		return batch
 	}

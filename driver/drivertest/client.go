@@ -10,8 +10,8 @@ import (
 	"github.com/go-dlm/dlm/driver"
 )
 
-// client is one backend of a case. Its methods bound every call by time, and
-// fill in what a request leaves open: a long TTL and limit 1.
+// client is one backend of a case. Its methods add a timeout, and default to a long
+// TTL and limit 1.
 type client struct {
 	env      *env
 	inner    driver.Backend // as the harness opened it
@@ -58,7 +58,7 @@ func (cl *client) insist(call func() error) (doubtful bool, err error) {
 	}
 }
 
-// acquireSurely is acquire with an answer.
+// acquireSurely is acquire, repeated after a timeout of the backend's own.
 func (cl *client) acquireSurely(req driver.Request) (lease driver.Lease, err error) {
 	_, err = cl.insist(func() error {
 		lease, err = cl.acquire(req)
@@ -84,7 +84,7 @@ func (cl *client) refuse(req driver.Request) *driver.HeldError {
 	case err == nil:
 		cl.env.fatalf("%q was granted to %q (token %d), but should have been refused", req.Key, req.Owner, lease.Token)
 	case !ok:
-		cl.env.fatalf("the refusal of %q to %q is no HeldError: %w", req.Key, req.Owner, err)
+		cl.env.fatalf("Acquire of %q by %q: %w, want a HeldError", req.Key, req.Owner, err)
 	case !errors.Is(err, driver.ErrHeld):
 		cl.env.fatalf("the refusal of %q to %q does not match ErrHeld: %w", req.Key, req.Owner, err)
 	}
@@ -123,8 +123,8 @@ func (cl *client) waitUntil(due time.Time, req driver.Request) driver.Lease {
 	}
 }
 
-// nextPause is how long a refused waiter waits until it asks again: longer from time
-// to time, and far back in the queue, but not so long that its ticket lapses.
+// nextPause returns the pause before a waiter's next poll. It grows with each poll
+// and with the queue position, but keeps the ticket alive.
 func (cl *client) nextPause(pause time.Duration, refusal error) time.Duration {
 	place := 1
 	if held, ok := errors.AsType[*driver.HeldError](refusal); ok {
@@ -167,7 +167,7 @@ func (cl *client) mustExtend(lease driver.Lease, ttl time.Duration) driver.Lease
 func (cl *client) downgrade(lease driver.Lease) error {
 	d, ok := driver.As[driver.Downgrader](cl.backend)
 	if !ok {
-		cl.env.fatalf("the properties say Downgrade, but the backend is no Downgrader")
+		cl.env.fatalf("Properties.Downgrade is set, but the backend does not implement Downgrader")
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), cl.env.patience)
 	defer cancel()
@@ -180,12 +180,11 @@ func (cl *client) mustDowngrade(lease driver.Lease) {
 	}
 }
 
-// resize is acquire with an answer for a request that puts its limit in force in the
-// place of another one. The backend must be able to.
+// resize calls Resize, which the backend must support.
 func (cl *client) resize(req driver.Request, from int) (lease driver.Lease, err error) {
 	r, ok := driver.As[driver.Resizer](cl.backend)
 	if !ok {
-		cl.env.fatalf("the properties say Resize, but the backend is no Resizer")
+		cl.env.fatalf("Properties.Resize is set, but the backend does not implement Resizer")
 	}
 	req.Enqueue = true
 	if req.TTL == 0 {
@@ -204,7 +203,7 @@ func (cl *client) resize(req driver.Request, from int) (lease driver.Lease, err 
 func (cl *client) acquireAll(reqs ...driver.Request) ([]driver.Lease, error) {
 	m, ok := driver.As[driver.MultiAcquirer](cl.backend)
 	if !ok {
-		cl.env.fatalf("the properties say MultiAcquire, but the backend is no MultiAcquirer")
+		cl.env.fatalf("Properties.MultiAcquire is set, but the backend does not implement MultiAcquirer")
 	}
 	for i := range reqs {
 		reqs[i].Limit = 1
@@ -239,7 +238,7 @@ func (cl *client) refuseAll(key string, reqs ...driver.Request) *driver.HeldErro
 	case err == nil:
 		cl.env.fatalf("%d keys were granted, but %q should have been refused", len(reqs), key)
 	case !ok || !errors.Is(err, driver.ErrHeld):
-		cl.env.fatalf("the refusal of %q is no HeldError that matches ErrHeld: %w", key, err)
+		cl.env.fatalf("AcquireAll with the held key %q: %w, want a HeldError", key, err)
 	case held.Key != key:
 		cl.env.fatalf("the refusal names the key %q, want %q", held.Key, key)
 	}
@@ -255,7 +254,7 @@ func (cl *client) release(lease driver.Lease) error {
 func (cl *client) mustRelease(lease driver.Lease) {
 	doubtful, err := cl.insist(func() error { return cl.release(lease) })
 	if doubtful && errors.Is(err, driver.ErrLost) {
-		return // the call without an answer has released it
+		return // the earlier attempt released it
 	}
 	if err != nil {
 		cl.env.fatalf("%q was not released by %q: %w", lease.Key, lease.Owner, err)
@@ -312,12 +311,11 @@ func (cl *client) inspect(key string) (driver.KeyInfo, bool) {
 	return info, true
 }
 
-// errStuck is the answer of a call that did not return after its context had
-// ended.
+// errStuck reports a call that did not return after its context ended.
 var errStuck = errors.New("drivertest: the call did not return though its context had ended")
 
-// guard returns b with a watch on every call: one that does not return soon
-// after its context has ended is left behind, and answers errStuck.
+// guard wraps b so that a call that outlives its context is abandoned and returns
+// errStuck.
 func (e *env) guard(b driver.Backend) driver.Backend {
 	in, _ := driver.As[driver.Inspector](b)
 	n, _ := driver.As[driver.Notifier](b)

@@ -34,7 +34,7 @@ func overMemory(t testing.TB, wrap func(driver.Backend) driver.Backend) *Harness
 	}}
 }
 
-// Some of these can do less than others, but none does anything wrong.
+// sound lists correct backends with different sets of features.
 var sound = []struct {
 	name string
 	wrap func(driver.Backend) driver.Backend

@@ -45,7 +45,7 @@ type env struct {
 	cancels  []context.CancelFunc
 }
 
-// failure is what ends a case: it is thrown by fatalf and caught by protect.
+// failure ends a case. fatalf panics with it, and protect recovers it.
 type failure struct{ error }
 
 func newEnv(t testing.TB, h *Harness) *env {
@@ -126,8 +126,8 @@ func (e *env) finish() error {
 // maxProbes bounds how many keys are probed.
 var maxProbes = longtest.Pick(8, 64)
 
-// checkResidue checks that nothing is left of what was released or withdrawn:
-// by what the store says, and by taking each key that must be free.
+// checkResidue checks that released grants and withdrawn tickets are gone, by
+// inspecting the keys and by acquiring those that must be free.
 func (e *env) checkResidue() {
 	cl := e.open()
 	if in, ok := driver.As[driver.Inspector](cl.backend); ok {
@@ -143,13 +143,13 @@ func (e *env) checkResidue() {
 	for _, key := range keys[:min(len(keys), maxProbes)] {
 		lease, err := cl.acquire(driver.Request{Key: key, Owner: e.name("probe")})
 		if err != nil {
-			e.fatalf("key %q is not free at the end, though everything was given up: %w", key, err)
+			e.fatalf("key %q is not free after all its owners released or withdrew: %w", key, err)
 		}
 		cl.mustRelease(lease)
 	}
 }
 
-// within returns a context that ends after d, or when all is over.
+// within returns a context that ends after d, or when the case has finished.
 func (e *env) within(d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	e.mu.Lock()
@@ -237,7 +237,7 @@ func (g *group) join() error {
 	select {
 	case <-done:
 	case <-timer.C:
-		stuck = errors.New("goroutines of the case are stuck")
+		stuck = errors.New("timed out waiting for the case's goroutines")
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -166,7 +166,7 @@ func runInBubbles(t *testing.T, cases []Case, open func(t *testing.T) *Harness) 
 func report(t *testing.T, c Case, err error) {
 	t.Helper()
 	if err != nil {
-		t.Errorf("%v\n\nchecks %s: %s", err, c.Guarantee, c.Why)
+		t.Errorf("%v\n\nThis case checks %s.\nWhy it matters: %s.", err, c.Guarantee, c.Why)
 	}
 }
 

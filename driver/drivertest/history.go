@@ -17,12 +17,10 @@ const maxToken = int64(1) << 53
 // maxProblems bounds how much one history complains.
 const maxProblems = 10
 
-// history records all calls to the backends of one store, and checks them
-// against each other as they happen. It knows no more than the callers do, so
-// it never takes a correct store for a wrong one: a grant is known to be valid
-// from the moment its call returned until the start of the call that gives it
-// up, or until its TTL, counted from the start of the last call that won or
-// renewed it, has run out.
+// history records all calls to the backends of one store, and checks each response
+// against the earlier ones. It assumes only what a caller can know, so it reports no
+// false violations. A grant counts as valid from its response until its release
+// starts, or until its TTL has passed since the last request that won or renewed it.
 type history struct {
 	mu       sync.Mutex
 	keys     map[string]*keyHistory
@@ -37,11 +35,10 @@ type keyHistory struct {
 	// plain says that all requests were for exclusive locks with limit 1, so
 	// that no two grants can be valid together.
 	plain bool
-	// limits are those that may have been in force since one was put in the place of
-	// another; nil if none was.
+	// limits lists the limits that may have applied since the first resize, or is nil.
 	limits   []*limitInForce
-	resizing int // how many calls to do that have begun
-	resized  int // and ended
+	resizing int // Resize calls started
+	resized  int // Resize calls finished
 }
 
 // limitInForce is a limit that may have been in force.
@@ -50,7 +47,7 @@ type limitInForce struct {
 	until time.Time // zero if it may still be
 }
 
-// claim is what one owner did on one key, from its first request to its last.
+// claim is one owner's state on one key, from its first request to its last.
 type claim struct {
 	owner  string
 	by     *recorder // the client that asked
@@ -66,10 +63,10 @@ type claim struct {
 	queued   bool // it has had one
 	ended    bool // it has been given up: by a call that has begun, or with its session
 	releases int  // how many calls to give it up have begun
-	forced   bool // a call to take it away has begun
+	forced   bool // a ForceRelease of it has started
 	gone     bool // the store has said that nothing of it is left
 	unsure   bool // a call failed, so anything may be left
-	late     bool // that call was a request, which may yet arrive at the store
+	late     bool // the failed call was an Acquire, which may still reach the store
 }
 
 func newHistory() *history { return &history{keys: make(map[string]*keyHistory)} }
@@ -168,12 +165,12 @@ func (r *recorder) claim(k *keyHistory, req driver.Request) *claim {
 	return c
 }
 
-// drift is how much sooner than the store we take a grant to end, for clocks
-// that run at different rates.
+// drift returns the margin for clocks that run at different rates. It matches that of
+// package dlm.
 func drift(ttl time.Duration) time.Duration { return min(ttl/100+time.Millisecond, ttl/2) }
 
-// seen notes that a grant was there when a call returned that began at start,
-// when the largest token seen was before. h.mu is held.
+// seen records a grant returned by a call that began at start. before is the largest
+// token known at that time. h.mu is held.
 func (h *history) seen(k *keyHistory, c *claim, lease driver.Lease, start time.Time, before int64) {
 	now := time.Now()
 	what := fmt.Sprintf("key %q, owner %q", lease.Key, lease.Owner)
@@ -200,8 +197,7 @@ func (h *history) seen(k *keyHistory, c *claim, lease driver.Lease, start time.T
 	h.beside(k, c, what)
 }
 
-// beside checks that a grant which is there now can be there beside the others.
-// h.mu is held.
+// beside checks that a grant is compatible with the other valid grants. h.mu is held.
 func (h *history) beside(k *keyHistory, c *claim, what string) {
 	now := time.Now()
 	if !c.valid(now) {
@@ -214,13 +210,13 @@ func (h *history) beside(k *keyHistory, c *claim, what string) {
 	}
 	for _, other := range k.claims {
 		if !other.valid(now) || resized && other.token > c.token {
-			continue // after a resize, there may have been more room for those who came later
+			continue // later grants may have been made under a higher limit
 		}
 		if other.mode == driver.Exclusive {
 			holders++
 		}
 		if other != c && (other.mode != c.mode || other.limit != c.limit && (!resized || other.limit == 1)) {
-			h.errorf("%s: granted %v with limit %d beside a valid %v grant with limit %d of %q",
+			h.errorf("%s: granted %v with limit %d despite a valid %v grant with limit %d of %q",
 				what, c.mode, c.limit, other.mode, other.limit, other.owner)
 			return
 		}
@@ -268,7 +264,7 @@ func (r *recorder) resize(ctx context.Context, req driver.Request, from int) (dr
 	k.resized++
 	switch answered := err == nil || errors.Is(err, driver.ErrHeld); {
 	case answered && a.fresh && alone && k.resizing == turn:
-		// Nothing else has come between, so it is this one.
+		// No other resize overlapped, so this limit replaced the others.
 		for _, l := range k.limits {
 			if l != next && l.until.IsZero() {
 				l.until = time.Now()
@@ -331,7 +327,7 @@ func (r *recorder) answered(a *asking, lease driver.Lease, err error) {
 	if k.limits != nil && a.anew && (err == nil || refused) && !slices.ContainsFunc(k.claims, func(other *claim) bool {
 		return other != c && other.token <= a.before && other.valid(now)
 	}) {
-		// Perhaps nobody used the key, so that any limit could come into force.
+		// The key may have been unused, in which case any limit is accepted.
 		k.limits = append(k.limits, &limitInForce{limit: req.Limit})
 	}
 	switch {
@@ -375,8 +371,8 @@ func (r *recorder) answered(a *asking, lease driver.Lease, err error) {
 	}
 }
 
-// forget takes back a claim that came to nothing: the owner may have an older one
-// that counts.
+// forget removes the claim of a request that had no effect, so that the owner's
+// previous claim applies again.
 func (k *keyHistory) forget(c *claim) {
 	k.claims = slices.DeleteFunc(k.claims, func(other *claim) bool { return other == c })
 }
@@ -414,13 +410,13 @@ func (r *recorder) acquireAll(ctx context.Context, reqs []driver.Request) ([]dri
 		}
 	}
 	if refused && !named {
-		r.errorf("the refusal of several keys names %q, which is none of them", held.Key)
+		r.errorf("the HeldError of AcquireAll names %q, which was not requested", held.Key)
 	}
 	return leases, err
 }
 
-// downgrade notes that an owner gives up being alone. It does so when it asks, not
-// when the store answers.
+// downgrade records a grant as shared from the start of the call, not from its
+// response.
 func (r *recorder) downgrade(ctx context.Context, lease driver.Lease) error {
 	d, _ := driver.As[driver.Downgrader](r.inner)
 	r.mu.Lock()
@@ -445,10 +441,10 @@ func (r *recorder) downgrade(ctx context.Context, lease driver.Lease) error {
 	case err == nil && (c == nil || c.gone):
 		r.errorf("key %q: downgraded for %q with token %d, which does not hold it", lease.Key, lease.Owner, lease.Token)
 	case isLost && (lost.Key != lease.Key || lost.Token != lease.Token):
-		r.errorf("key %q, token %d: the loss is about key %q, token %d", lease.Key, lease.Token, lost.Key, lost.Token)
+		r.errorf("key %q, token %d: the LostError has key %q, token %d", lease.Key, lease.Token, lost.Key, lost.Token)
 	case isLost && c != nil:
 		if c.valid(time.Now()) {
-			r.errorf("key %q: %q was told of a loss while its grant (token %d) was valid", lease.Key, lease.Owner, lease.Token)
+			r.errorf("key %q: %q got a LostError while its grant (token %d) was valid", lease.Key, lease.Owner, lease.Token)
 		}
 		c.gone = true
 	case c != nil && notApplied(err):
@@ -479,13 +475,13 @@ func (h *history) checkLease(req driver.Request, l driver.Lease) {
 // checkHeld compares a refusal with the request. h.mu is held.
 func (h *history) checkHeld(req driver.Request, e *driver.HeldError) {
 	if e.Holder == req.Owner {
-		h.errorf("key %q: %q was refused because of itself", req.Key, req.Owner)
+		h.errorf("key %q: the HeldError for %q names the caller as the holder", req.Key, req.Owner)
 	}
 	if (e.Holder == "") != (e.Token == 0) {
 		h.errorf("key %q: the refusal names holder %q with token %d", req.Key, e.Holder, e.Token)
 	}
 	if e.Position < 0 {
-		h.errorf("key %q: place %d in the queue", req.Key, e.Position)
+		h.errorf("key %q: negative queue position %d", req.Key, e.Position)
 	}
 }
 
@@ -517,7 +513,7 @@ func (r *recorder) extend(ctx context.Context, batch []driver.Renewal) {
 			r.errorf("key %q: renewed for %q with token %d, which does not hold it", want.Key, want.Owner, want.Token)
 		case batch[i].Err == nil:
 			if got.Key != want.Key || got.Owner != want.Owner || got.Token != want.Token {
-				r.errorf("key %q: the answer to a renewal is about something else", want.Key)
+				r.errorf("key %q: Extend changed the key, owner or token of its entry", want.Key)
 			}
 			if got.TTL < want.TTL {
 				r.errorf("key %q: renewed for %v instead of %v", want.Key, got.TTL, want.TTL)
@@ -527,7 +523,7 @@ func (r *recorder) extend(ctx context.Context, batch []driver.Renewal) {
 			}
 		case lost && c != nil:
 			if c.valid(now) {
-				r.errorf("key %q: %q was told of a loss while its grant (token %d) was valid", want.Key, want.Owner, want.Token)
+				r.errorf("key %q: %q got a LostError while its grant (token %d) was valid", want.Key, want.Owner, want.Token)
 			}
 			c.gone = true
 		}
@@ -560,9 +556,9 @@ func (r *recorder) release(ctx context.Context, lease driver.Lease) error {
 	case err == nil && lease.Token != 0 && gone:
 		r.errorf("key %q: %q released token %d, which it did not hold", lease.Key, lease.Owner, lease.Token)
 	case lost && lease.Token == 0:
-		r.errorf("key %q: a withdrawal of %q answered %v", lease.Key, lease.Owner, err)
+		r.errorf("key %q: the withdrawal of %q returned %v, want nil", lease.Key, lease.Owner, err)
 	case lost && valid && !c.forced && c.releases == 1 && c.until.After(time.Now()):
-		r.errorf("key %q: %q released token %d while it was valid, and was told of a loss", lease.Key, lease.Owner, lease.Token)
+		r.errorf("key %q: Release by %q returned a LostError while its grant (token %d) was valid", lease.Key, lease.Owner, lease.Token)
 	}
 	if c != nil {
 		if err == nil || lost {
@@ -606,7 +602,7 @@ func (r *recorder) force(ctx context.Context, key string, token int64) ([]driver
 			c = k.last(info.Owner) // a waiter that has not yet seen its grant
 		}
 		if c == nil || c.gone {
-			r.errorf("key %q: took a grant of %q (token %d) away that was not there", key, info.Owner, info.Token)
+			r.errorf("key %q: ForceRelease returned a grant of %q (token %d) that did not exist", key, info.Owner, info.Token)
 			continue
 		}
 		c.forced, c.gone = true, true
@@ -641,7 +637,7 @@ func (r *recorder) handedOver(e driver.Event) {
 		c.token, c.waiting = lease.Token, false
 		k.newest = max(k.newest, lease.Token)
 		if c.ticket == 0 || c.ticket != e.Ticket {
-			return // old news
+			return // the event is for an earlier ticket
 		}
 		lasts := lease.TTL
 		if r.ticketLife > 0 {

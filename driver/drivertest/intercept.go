@@ -135,8 +135,7 @@ func (i *intercepted) Close() error {
 	return i.Backend.Close()
 }
 
-// The optional interfaces are layers of their own, one upon the other, so that
-// each is there only if it shall be.
+// Each optional interface is a separate wrapper, so that any subset can be built.
 
 type withNotifier struct {
 	driver.Backend

@@ -81,7 +81,7 @@ type locker interface {
 	die()
 }
 
-// want is how a key is wanted.
+// want holds the options of an acquisition.
 type want struct {
 	ttl    time.Duration // zero means long
 	shared bool
@@ -98,13 +98,14 @@ type grip struct {
 	lock    *dlm.Lock // if a manager took it
 }
 
-// both makes two cases of one: on the backend, and through a manager that does not
-// renew, and so is dead as far as its locks are concerned.
+// both returns two cases that share a function: one on the backend, and one through a
+// manager without renewal, whose locks expire like a dead process's.
 func both(name, guarantee, why string, run func(e *env, open func() locker)) []Case {
 	return bothOver(name, guarantee, why, quick, run)
 }
 
-// bothOver is both with managers of some configuration. If they renew, nobody can die.
+// bothOver is both with a given manager configuration. die has no effect on a manager
+// that renews.
 func bothOver(name, guarantee, why string, cfg func() *dlm.LockConfig, run func(e *env, open func() locker)) []Case {
 	return []Case{
 		{
@@ -128,7 +129,7 @@ func quick() *dlm.LockConfig {
 
 func (e *env) openManaged() locker { return &managedLocker{e.manage(quick())} }
 
-// rawLocker does on a backend what a manager would, in the simplest way.
+// rawLocker calls the backend directly, and waits by polling.
 type rawLocker struct{ *client }
 
 func (r *rawLocker) request(key string, w want) driver.Request {

@@ -7,9 +7,8 @@ import (
 	"github.com/go-dlm/dlm/driver"
 )
 
-// model is the contract of package driver as a sequential program: what a
-// store must answer if nothing happens at the same time. It knows no tokens;
-// it gives every grant a number of its own.
+// model is a sequential implementation of the contract of package driver. It numbers
+// grants instead of predicting their tokens.
 type model struct {
 	now  time.Duration
 	life time.Duration // of a ticket that is not refreshed
@@ -55,7 +54,7 @@ func newModel(life time.Duration) *model {
 	return &model{life: life, next: 1, keys: make(map[string]*modelKey)}
 }
 
-// at returns a key without what is over at this moment.
+// at returns a key's state after removing what has expired.
 func (m *model) at(key string) *modelKey {
 	k := m.keys[key]
 	if k == nil {
@@ -178,8 +177,7 @@ func (m *model) acquire(req driver.Request) modelAnswer {
 	return modelAnswer{position: 1 + slices.IndexFunc(m.live(k), func(t modelTicket) bool { return t.owner == req.Owner })}
 }
 
-// resize is acquire for a request that puts its limit in force in the place of another
-// one.
+// resize changes the limit if it equals from, and then acquires.
 func (m *model) resize(req driver.Request, from int) modelAnswer {
 	k := m.at(req.Key)
 	if k.grant(req.Owner) == nil && k.ticket(req.Owner) == nil && m.limit(k, "") == from {
@@ -195,8 +193,7 @@ func (m *model) resize(req driver.Request, from int) modelAnswer {
 	return m.acquire(req)
 }
 
-// acquireAll answers for several keys: with the grants, or with why some of them were
-// refused, by their places.
+// acquireAll returns the grants, or the reasons for refusal by request index.
 func (m *model) acquireAll(reqs []driver.Request) (answers []modelAnswer, refused map[int]modelAnswer) {
 	refused = make(map[int]modelAnswer)
 	for i, req := range reqs {
@@ -231,8 +228,8 @@ func (m *model) downgrade(key, owner string, number int) bool {
 	return true
 }
 
-// leads says whether one way of those who wait for each other, over tickets older than
-// the goal, goes from this ticket to the party of the goal.
+// leads reports whether a wait-for path leads from t to goal's party, using only
+// tickets that are older than goal.
 func (m *model) leads(k *modelKey, t, goal *modelTicket, been map[int]bool) bool {
 	if been[t.number] || t.limit > 1 {
 		return false
@@ -309,9 +306,8 @@ func (m *model) force(key string, number int) (removed []string) {
 	return removed
 }
 
-// settled says whether every grant of the key is known to its owner. Until
-// then stores may differ in whether the head of the queue holds the key, or
-// only nobody else can have it.
+// settled reports whether all grants of the key are confirmed. Until then, stores may
+// list the head of the queue as a holder or as a waiter.
 func (m *model) settled(key string) bool {
 	k := m.at(key)
 	for _, g := range k.grants {

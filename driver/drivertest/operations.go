@@ -135,7 +135,8 @@ func (o *operator) reset() {
 	clear(o.leases)
 }
 
-// step is one operation: what, by whom on which key, and a detail.
+// step runs one operation. The bytes select its kind, its owner and key, and its
+// arguments.
 func (o *operator) step(what, who, detail byte) {
 	owner := fmt.Sprintf("o%d", int(who)%opOwners)
 	key := o.keyFor(int(who) / opOwners)
@@ -204,8 +205,8 @@ func (o *operator) note(format string, args ...any) {
 	o.log = o.log[max(0, len(o.log)-30):]
 }
 
-// bySession says whether grants or tickets last as long as their sessions. Where time
-// is real, nothing is then left to run out.
+// bySession reports whether grants or tickets last as long as a session. In real
+// time, such a run lets nothing expire.
 func (o *operator) bySession() bool { return o.props.SessionLeases || o.props.LivenessWindow == 0 }
 
 // ttl is a TTL that outlasts the tickets. Where time is exact, it may also be
@@ -223,8 +224,7 @@ func (o *operator) ttl(detail byte) time.Duration {
 	return ttl
 }
 
-// acquire asks for a key, and if from is not 0, for its limit to be in force in the place
-// of that one.
+// acquire calls Acquire, or Resize if from is not 0.
 func (o *operator) acquire(cl *client, key, owner string, detail byte, from int) {
 	req := driver.Request{Key: key, Owner: owner, TTL: o.ttl(detail), Limit: 1, Enqueue: detail%4 != 0}
 	// What an owner does with a key does not change.
@@ -285,7 +285,7 @@ func (o *operator) acquire(cl *client, key, owner string, detail byte, from int)
 		o.fatalf("%v, want a HeldError", err)
 	default:
 		if o.props.FairQueue && (o.h.virtual || settled && o.model.settled(key)) && held.Position != want.position {
-			o.fatalf("place %d, want %d", held.Position, want.position)
+			o.fatalf("queue position is %d, want %d", held.Position, want.position)
 		}
 		if held.Holder != "" && o.model.at(key).grant(held.Holder) == nil {
 			o.fatalf("the refusal names %q, which does not hold the key", held.Holder)
@@ -293,14 +293,13 @@ func (o *operator) acquire(cl *client, key, owner string, detail byte, from int)
 	}
 }
 
-// reasons checks the reason of a loss where there is no doubt about it.
+// reason checks the reason of a LostError, if the contract determines it.
 func (o *operator) reason(err error, key string) {
 	lost, ok := errors.AsType[*driver.LostError](err)
 	if !ok {
 		o.fatalf("%v, want a LostError", err)
 	}
-	// Without a queue that all agree on, the store is one of several nodes, of which some
-	// may still know a holder that is gone, or not yet the new one.
+	// The nodes of a quorum may disagree on the current holder.
 	if !o.h.virtual && (!o.props.FairQueue || !o.model.settled(key)) {
 		return
 	}
@@ -333,16 +332,16 @@ func (o *operator) acquireAll(who int, detail byte) {
 	}
 	for _, req := range reqs {
 		k := o.model.at(req.Key)
-		// Who has been given the key without a word may still be waiting in the store, as this
-		// call need not serve queues.
+		// The store may still list the owner of an unconfirmed hand-over as a waiter,
+		// because AcquireAll need not serve queues.
 		unaware := k.grant(req.Owner) != nil && !k.grant(req.Owner).confirmed && !o.h.virtual
 		if unaware || k.ticket(req.Owner) != nil {
-			return // it waits, and is not asked for in this way
+			return // package dlm never calls AcquireAll for a waiting owner
 		}
 	}
 	leases, err := cl.acquireAll(reqs...)
 	if errors.Is(err, errors.ErrUnsupported) && o.h.Together != nil {
-		return // not these two
+		return // the store cannot grant these two keys in one step
 	}
 	want, refused := o.model.acquireAll(reqs)
 	o.note("acquire %q for %q and %q for %q: %+v, %v; model %+v, %+v", reqs[0].Key, reqs[0].Owner, reqs[1].Key, reqs[1].Owner, leases, err, want, refused)
@@ -358,7 +357,7 @@ func (o *operator) acquireAll(who int, detail byte) {
 			o.leases[req.Key+req.Owner] = k
 		}
 	} else if !o.refusal(err, reqs, refused) {
-		o.fatalf("%v, want the refusal of one key", err)
+		o.fatalf("AcquireAll: %v, want an error for one of the unavailable keys", err)
 	}
 	o.compare(o.clients[0], reqs[0].Key)
 	o.compare(o.clients[0], reqs[1].Key)
@@ -539,7 +538,7 @@ func (o *operator) compare(cl *client, key string) {
 		slices.Sort(got)
 	}
 	if !slices.Equal(want, got) {
-		o.fatalf("%q is held and waited for by %q, want %q", key, got, want)
+		o.fatalf("the holders and waiters of %q are %q, want %q", key, got, want)
 	}
 	if limit := o.model.limit(k, ""); o.h.virtual && info.Limit != limit {
 		o.fatalf("%q is in use with limit %d, want %d", key, info.Limit, limit)

@@ -59,8 +59,8 @@ func TestOperations(t *testing.T) {
 	}
 }
 
-// TestOperationsFindBreakages checks that random operations find what is
-// broken, without any case about it.
+// TestOperationsFindBreakages checks that random operations alone detect these
+// breakages.
 func TestOperationsFindBreakages(t *testing.T) {
 	for _, b := range breakages {
 		switch b.name {
@@ -138,8 +138,7 @@ func TestOperationsAllowExpiryDuringACall(t *testing.T) {
 	})
 }
 
-// TestOperationsReportHangs checks that a call without an answer is a fault, even if
-// it does not happen again: it is not a slow store's.
+// TestOperationsReportHangs checks that a single hung call fails the run.
 func TestOperationsReportHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		hung := false

@@ -127,7 +127,7 @@ func (c *session) end(after time.Duration) {
 	})
 }
 
-// told makes what an event tells fit what was asked for.
+// told restores the requested TTL in an event.
 func (c *session) told(e driver.Event) []driver.Event {
 	c.mu.Lock()
 	defer c.mu.Unlock()
