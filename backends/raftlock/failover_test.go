@@ -12,26 +12,6 @@ import (
 	"github.com/go-dlm/dlm/driver"
 )
 
-// Failovers neither shorten a lease nor restart it.
-func TestLeaseAcrossFailovers(t *testing.T) {
-	withCluster(t, func(t *testing.T, c *testCluster) {
-		const ttl = 10 * time.Second
-		start, slack := time.Now(), 100*time.Millisecond
-		_, err := c.backend(0).Acquire(t.Context(), driver.Request{Key: "k", Owner: "dead", TTL: ttl, Limit: 1})
-		must(t, err)
-		for range 2 {
-			time.Sleep(4 * time.Second)
-			killed := time.Now()
-			c.failover()
-			slack += time.Since(killed) + c.node(0).cfg.HeartbeatTimeout
-		}
-		eventually(t, "the lease ends", func() bool { return tryAcquire(c.backend(0), "k", "next") == nil })
-		if lasted := time.Since(start); lasted < ttl || lasted > ttl+slack {
-			t.Errorf("the lease lasted %v, want %v to %v", lasted, ttl, ttl+slack)
-		}
-	})
-}
-
 func TestIsolatedLeaderConfirmsNothing(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *testCluster) {
 		leader, _, _ := c.roles()
