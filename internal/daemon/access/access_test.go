@@ -62,10 +62,15 @@ func TestCertificateExpiresOnAnOpenConnection(t *testing.T) {
 		a.replace([]profile{{Name: "a", certificateNames: []string{"spiffe://test/a"}}})
 		cert := &x509.Certificate{URIs: []*url.URL{{Scheme: "spiffe", Host: "test", Path: "/a"}}, NotAfter: time.Now().Add(time.Minute)}
 		req := &http.Request{TLS: &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{cert}}}}
+		unverified := &http.Request{TLS: &tls.ConnectionState{PeerCertificates: []*x509.Certificate{cert}}}
+		if _, err := a.Authenticate(unverified); !errors.Is(err, apiconv.ErrUnauthenticated) {
+			t.Errorf("got %v for a certificate that was not verified", err)
+		}
+		time.Sleep(time.Minute)
 		if _, err := a.Authenticate(req); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(time.Hour)
+		time.Sleep(time.Nanosecond)
 		if _, err := a.Authenticate(req); !errors.Is(err, apiconv.ErrUnauthenticated) {
 			t.Errorf("got %v after the expiry", err)
 		}

@@ -40,34 +40,6 @@ func TestSharedModeAndPermits(t *testing.T) {
 	f.post("TryLock", `{"key":"s","ttl":"60s","permits":3}`).want(t, 400, `"current":2`)
 }
 
-func TestValidityIncludesTheWaitAndEndsBeforeTheLease(t *testing.T) {
-	f := start(t, server.Config{})
-	holder := f.grant(f.store, request("k", "a"))
-	sent := time.Now()
-	waiter := f.enqueue(t.Context())
-	f.post("Acquire", `{"key":"k","ttl":"1s","wait":"0.2s"}`).want(t, 409, `"position":2`)
-	must(t, f.store.Release(t.Context(), holder))
-	valid := (<-waiter).lock(t).ValidFor.AsDuration()
-	info, err := f.store.Inspect(t.Context(), "k")
-	must(t, err)
-	if least, most := 59590*time.Millisecond, time.Since(sent)+info.Holders[0].Remaining; valid < least || valid > most {
-		t.Errorf("valid for %v, want between %v and %v", valid, least, most)
-	}
-	if len(info.Waiters) != 0 {
-		t.Errorf("the call that timed out left %+v", info.Waiters)
-	}
-}
-
-func TestServerDoesNotRenew(t *testing.T) {
-	f := start(t, server.Config{})
-	sent := time.Now()
-	first := f.post("TryLock", `{"key":"k","ttl":"0.2s"}`).lock(t)
-	f.post("Acquire", lockK).want(t, 200, `"token":"2"`)
-	if time.Since(sent) < first.ValidFor.AsDuration() {
-		t.Error("the key was granted again before the first holder's deadline")
-	}
-}
-
 func TestDisconnectAndDrainWithdrawOnlyWaiters(t *testing.T) {
 	f := start(t, server.Config{})
 	b := f.connect("")

@@ -133,19 +133,25 @@ func TestMountedHandlerSharesAccessControl(t *testing.T) {
 func TestPrefixes(t *testing.T) {
 	f := start(t, server.Config{}, client("a", "prefixes: [d/, b/, b/1]", "permissions: [acquire, read, force]"), client("none", "prefixes: []"))
 	a := f.connect("a")
-	for _, key := range []string{"a/1", "b/1", "b/2", "c/1", "d/1", "d/2"} {
+	for _, key := range []string{"a/1", "b/1", "b/2", "c/1", "c/b/1", "d/1", "d/2"} {
 		f.grant(f.store, request(key, "o"))
 	}
 	f.refuse(a, request("c/2", "o"), remotelock.ErrPermissionDenied, `"b/" or "d/"`)
-	f.post("Get", `{"key":"c/1"}`, as("a")...).want(t, 403)
-	f.post("ForceRelease", `{"key":"c/1"}`, as("a")...).want(t, 403)
+	for _, key := range []string{"c/1", "c/b/1", "b", "B/1"} {
+		for method, fields := range map[string]string{
+			"TryLock": `,"ttl":"1s"`, "Acquire": `,"ttl":"1s"`, "Extend": `,"owner":"o","token":1,"ttl":"1s"`,
+			"Release": `,"owner":"o","token":1`, "Get": "", "ForceRelease": "",
+		} {
+			f.post(method, fmt.Sprintf(`{"key":%q%s}`, key, fields), as("a")...).want(t, 403, "must begin with")
+		}
+	}
 	f.post("TryLock", lockK, as("none")...).want(t, 403, "no keys")
 	_, err := a.AcquireAll(t.Context(), []driver.Request{
 		{Key: "b/3", Owner: "1", TTL: time.Minute, Limit: 1}, {Key: "c/3", Owner: "2", TTL: time.Minute, Limit: 1},
 	})
 	wantError(t, err, remotelock.ErrPermissionDenied)
 	f.get("/metrics", as("a")...).want(t, 200, "dlm_server_locks 0")
-	for _, c := range []struct{ prefix, after, want string }{{"", "", "b/1 b/2 d/1"}, {"", "d/1", "d/2"}, {"b/2", "", "b/2"}, {"c", "", ""}} {
+	for _, c := range []struct{ prefix, after, want string }{{"", "", "b/1 b/2 d/1"}, {"", "d/1", "d/2"}, {"b/2", "", "b/2"}, {"c", "", ""}, {"c/b/", "", ""}, {"/", "", ""}} {
 		infos, err := a.List(t.Context(), c.prefix, c.after, 3)
 		if got := strings.Join(apiconv.Map(infos, func(k driver.KeyInfo) string { return k.Key }), " "); got != c.want || err != nil {
 			t.Errorf("%+v: got %q, %v", c, got, err)
