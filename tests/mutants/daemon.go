@@ -1,4 +1,48 @@
 package main
 
-// daemonMutants are bugs in the daemon's authentication and authorisation.
-var daemonMutants = []mutant{}
+// daemonMutants are bugs in the daemon's authentication and authorisation, and in
+// the validity that it reports.
+var daemonMutants = []mutant{
+	{
+		name: "daemon/prefix-matches-anywhere",
+		file: "internal/policy/policy.go",
+		old:  "strings.HasPrefix(key, prefix)",
+		new:  "strings.Contains(key, prefix)",
+		pkg:  "./internal/policy", test: "^TestCheckPrefix$",
+	},
+	{
+		name: "daemon/list-ignores-prefixes",
+		file: "internal/daemon/access/client.go",
+		old:  "strings.HasPrefix(prefix, own)",
+		new:  "strings.Contains(prefix, own)",
+		pkg:  "./internal/daemon/server", test: "^TestPrefixes$",
+	},
+	{
+		name: "daemon/force-needs-only-acquire",
+		file: "internal/daemon/server/store_inspect.go",
+		old:  "client.Authorize(access.Force, key)",
+		new:  "client.Authorize(access.Acquire, key)",
+		pkg:  "./internal/daemon/server", test: "^TestPermissions$",
+	},
+	{
+		name: "daemon/owner-not-bound-to-client",
+		file: "internal/daemon/access/client.go",
+		old:  `{ return name + "@" + c.Name }`,
+		new:  "{ return name }",
+		pkg:  "./internal/daemon/server", test: "^TestClientCannotActAsAnother$",
+	},
+	{
+		name: "daemon/expired-certificate-accepted",
+		file: "internal/daemon/access/authenticator.go",
+		old:  "time.Now().After(cert.NotAfter)",
+		new:  "time.Now().After(cert.NotAfter.Add(time.Second))",
+		pkg:  "./internal/daemon/access", test: "^TestCertificateExpiresOnAnOpenConnection$",
+	},
+	{
+		name: "daemon/validity-from-response",
+		file: "internal/daemon/server/lock_service.go",
+		old:  "a.attempted.Sub(arrived)",
+		new:  "time.Since(arrived)",
+		pkg:  "./internal/daemon/server", test: "^TestValidity",
+	},
+}
