@@ -78,6 +78,11 @@ type electionRun struct {
 	err    error         // set before done is closed
 }
 
+func (r *electionRun) end() {
+	r.cancel()
+	close(r.done)
+}
+
 // NewLeaderElection returns a node of the election on the key. It does nothing
 // yet: call Run or Start, or, for a mere observer, Leader or Watch. All nodes
 // must use the same key, which nothing else may lock.
@@ -163,8 +168,7 @@ func (e *LeaderElection) begin(ctx context.Context) (*electionRun, context.Conte
 
 // serve is the life of a run.
 func (e *LeaderElection) serve(ctx context.Context, r *electionRun, callbacks *ElectionCallbacks) error {
-	defer close(r.done)
-	defer r.cancel()
+	defer r.end()
 	var cb ElectionCallbacks
 	if callbacks != nil {
 		cb = *callbacks
@@ -223,7 +227,7 @@ func (e *LeaderElection) Stop(ctx context.Context) error {
 	if ctx == nil {
 		return invalidf("context is nil")
 	}
-	if within, ok := ctx.Value(termKey{e}).(*term); ok {
+	if within := e.termOf(ctx); within != nil {
 		within.run.cancel()
 		return nil
 	}
@@ -260,7 +264,7 @@ func (e *LeaderElection) StepDown(ctx context.Context) error {
 	if ctx == nil {
 		return invalidf("context is nil")
 	}
-	if within, ok := ctx.Value(termKey{e}).(*term); ok {
+	if within := e.termOf(ctx); within != nil {
 		within.cancel(nil)
 		return nil
 	}

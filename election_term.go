@@ -1,6 +1,7 @@
 package dlm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,10 +19,17 @@ type term struct {
 	cancel context.CancelCauseFunc
 	over   chan struct{} // closed when the leadership has been given up, or lost
 	err    error         // of the release; set before over is closed
+	loss   error         // why the term was lost, or nil; set before over is closed
 }
 
 // termKey finds the term of an election that a context belongs to.
 type termKey struct{ e *LeaderElection }
+
+// termOf returns the term that ctx belongs to, or nil.
+func (e *LeaderElection) termOf(ctx context.Context) *term {
+	t, _ := ctx.Value(termKey{e}).(*term)
+	return t
+}
 
 // errLeaseEnds is why a term ends before its lease.
 var errLeaseEnds = fmt.Errorf("%w: the lease of the leader was not renewed in time, or may not be renewed any longer", ErrLost)
@@ -31,7 +39,8 @@ var errLeaseEnds = fmt.Errorf("%w: the lease of the leader was not renewed in ti
 func (e *LeaderElection) lead(ctx context.Context, lock *Lock, cb *ElectionCallbacks) (asked bool, err error) {
 	if lock.g != nil { // of another manager than the one that was checked
 		if err := lock.g.m.cfg.checkTerm(e.cfg.Grace); err != nil {
-			return false, errors.Join(err, e.giveUp(lock))
+			_, releaseErr := e.resign(lock)
+			return false, errors.Join(err, releaseErr)
 		}
 	}
 	t := &term{lock: lock, over: make(chan struct{})}
@@ -39,7 +48,8 @@ func (e *LeaderElection) lead(ctx context.Context, lock *Lock, cb *ElectionCallb
 	defer t.cancel(nil)
 	t.ctx = lock.Context(context.WithValue(ctx, termKey{e}, t))
 	if t.ctx.Err() != nil || lock.enterSection() != nil {
-		return false, e.giveUp(lock) // it was over before it began
+		_, err := e.resign(lock) // the term ended before it began
+		return false, err
 	}
 	defer lock.exitSection()
 	e.setTerm(t)
@@ -111,7 +121,8 @@ func (e *LeaderElection) conclude(t *term, cb *ElectionCallbacks, worked <-chan 
 	case <-timer.C: // a callback that hangs must not hold up the others
 	case <-t.lock.Done():
 	}
-	t.err = e.giveUp(t.lock)
+	loss, err := e.resign(t.lock)
+	t.loss, t.err = cmp.Or(loss, t.loss), err
 	close(t.over)
 	<-notified
 	return panicked
@@ -130,6 +141,7 @@ func (e *LeaderElection) watchLease(t *term) {
 	for t.ctx.Err() == nil {
 		deadline, slack, now := t.lock.lease()
 		if deadline == known && slack == plan {
+			t.loss = errLeaseEnds
 			t.cancel(errLeaseEnds)
 			return
 		}
@@ -138,16 +150,16 @@ func (e *LeaderElection) watchLease(t *term) {
 	}
 }
 
-// giveUp releases the lock of a leader. That it was lost is no error here: the
-// context of the term says so.
-func (e *LeaderElection) giveUp(lock *Lock) error {
+// resign releases the leader's lock. It returns a loss separately from a failed
+// release.
+func (e *LeaderElection) resign(lock *Lock) (loss, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), releaseTimeout)
 	defer cancel()
-	err := e.m.ReleaseLock(ctx, lock)
+	err = e.m.ReleaseLock(ctx, lock)
 	if errors.Is(err, ErrLost) {
-		return nil
+		return err, nil
 	}
-	return err
+	return nil, err
 }
 
 func (e *LeaderElection) setTerm(t *term) {

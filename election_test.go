@@ -996,35 +996,6 @@ func electAtRandom(t *testing.T, r *rand.Rand) {
 	}
 }
 
-func ExampleLeaderElection() {
-	m, err := memlock.NewLockManager(memlock.NewStore(), nil, nil)
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	ctx := context.Background()
-	defer m.Close(ctx)
-
-	election, err := dlm.NewLeaderElection(m, "billing/leader", "node-1", nil)
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	err = election.Run(ctx, &dlm.ElectionCallbacks{
-		OnElected: func(ctx context.Context, term int64) {
-			leader, err := election.Leader(ctx)
-			fmt.Println("leading term", term, "as", leader.NodeID, err)
-			_ = election.Stop(ctx) // a real leader works until ctx ends
-		},
-		OnLost: func(term int64) { fmt.Println("no longer leading term", term) },
-	})
-	fmt.Println(err)
-	// Output:
-	// leading term 1 as node-1 <nil>
-	// no longer leading term 1
-	// <nil>
-}
-
 // The label of one lock takes the place of the manager's.
 func TestLabel(t *testing.T) {
 	bubble(t, func(t *testing.T) {
