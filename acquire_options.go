@@ -6,34 +6,32 @@ import (
 	"github.com/go-dlm/dlm/driver"
 )
 
-// AcquireOptions changes one acquisition. Nil means a plain exclusive lock
-// that waits.
+// AcquireOptions configures one call of [Manager.Acquire]. A nil *AcquireOptions
+// requests an exclusive lock and waits for it.
 type AcquireOptions struct {
-	// NoWait refuses at once, with an error matching [ErrHeld], if the key
-	// cannot be granted now.
+	// NoWait fails with [ErrHeld] instead of waiting for the key.
 	NoWait bool
-	// Shared asks for a shared lock: any number of shared locks of a key may
-	// be held together, but none beside an exclusive one. Backends that
-	// cannot do it return an error matching [errors.ErrUnsupported].
+	// Shared requests a read lock. A key can have any number of shared locks, but
+	// not while it has an exclusive one. On a store without shared locks, the
+	// error matches [errors.ErrUnsupported].
 	Shared bool
-	// Limit is how many exclusive locks of the key may be held at once.
-	// Whoever uses the key at the same time must ask for the same limit, or
-	// gets a [*LimitError]. Zero means 1. It cannot be combined with Shared.
+	// Limit is the number of holders that the key admits at a time, as in a
+	// [Semaphore]. Concurrent users of a key must pass the same limit, or they get
+	// a [*LimitError]. Zero means 1. A limit above 1 cannot be combined with Shared.
 	Limit int
-	// Resize puts Limit in force in the place of another one, for all who use the key,
-	// as [Semaphore.Resize] says. If one of the two is 1, or if the store cannot do it (see
-	// Resize in its Properties), there is a [*LimitError] as without it. It cannot be
-	// combined with NoWait.
+	// Resize replaces the key's current limit with Limit for all its users; see
+	// [Semaphore.Resize]. If either limit is 1, or the store's Properties lack
+	// Resize, a mismatch is still a [*LimitError]. It cannot be combined with NoWait.
 	Resize bool
-	// MaxHold replaces LockConfig.MaxHold for this lock if it is not zero. On
-	// re-entry, the nearest end counts for all nested locks.
+	// MaxHold, if not zero, overrides LockConfig.MaxHold for this lock. Nested
+	// locks (see [WithOwner]) all end when the first of their limits is reached.
 	MaxHold time.Duration
-	// Label replaces LockConfig.Label for this lock if it is not empty. On
-	// re-entry it is ignored: the lock keeps its value.
+	// Label, if not empty, overrides LockConfig.Label for this lock. Re-entry
+	// ignores it, because nested locks share one value.
 	Label string
 }
 
-// request builds the backend's request and refuses what the backend cannot do.
+// request validates the options against the backend's properties and builds its request.
 func (o *AcquireOptions) request(key string, ttl time.Duration, p *driver.Properties) (driver.Request, error) {
 	var opts AcquireOptions
 	if o != nil {

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Toggle is a switch whose zero value means the default of its field.
+// Toggle is a boolean option whose zero value selects the option's default.
 type Toggle int8
 
 // The states of a [Toggle].
@@ -16,37 +16,36 @@ const (
 	Off
 )
 
-// LockConfig configures a [Manager]. A nil *LockConfig means the defaults, and
-// so does the zero value of each field. It is copied when the manager is made.
+// LockConfig configures a [Manager]. A nil *LockConfig or a zero field selects the
+// default. The manager keeps a copy.
 type LockConfig struct {
-	// AutoRenew says whether locks are renewed in the background until they
+	// AutoRenew controls whether locks are renewed in the background until they
 	// are released. Defaults to On.
 	AutoRenew Toggle
-	// RenewInterval is the time from one successful renewal of a lock to the
-	// next. It must be below the lock's TTL less the drift margin (see
-	// [Lock.Deadline]), which is checked when the lock is asked for. Defaults
-	// to a third of each lock's TTL, or half the time to its deadline if that is less.
+	// RenewInterval is the time between successful renewals of a lock. An
+	// acquisition fails with [ErrInvalid] unless it is below the TTL minus the
+	// drift margin (see [Lock.Deadline]). Defaults to a third of the lock's TTL,
+	// or half the time to its deadline if that is less.
 	RenewInterval time.Duration
-	// RetryInterval is the pause after the first failed call to the store; it
-	// doubles with every further failure up to 2s (or up to RetryInterval if
-	// that is longer), and each pause is cut at random by up to a half. It
-	// says nothing about waiting for a held key, which is woken by the store.
-	// Defaults to 50ms.
+	// RetryInterval is the delay after the first failed request to the store. It
+	// doubles with each further failure, up to 2s or RetryInterval, whichever is
+	// longer. Jitter shortens each delay by up to half. It does not affect the
+	// wait for a held key. Defaults to 50ms.
 	RetryInterval time.Duration
-	// MaxRetries is how many failed store calls in a row an acquisition
-	// repeats before it gives up. Negative means no bound but the context.
-	// Defaults to 10, which is about 8s with the default RetryInterval.
+	// MaxRetries is how many consecutive failed requests a call retries before it
+	// gives up. A negative value retries until the context ends. Defaults to 10,
+	// which takes about 8s with the default RetryInterval.
 	MaxRetries int
-	// CallTimeout bounds one call to the store. Defaults to 5s.
+	// CallTimeout limits each request to the store. Defaults to 5s.
 	CallTimeout time.Duration
-	// MaxHold bounds how long a lock may be held in all, renewals included:
-	// then it is lost with ReasonMaxHold, and released. Defaults to no bound.
+	// MaxHold limits how long a lock can be held, renewals included. The lock is
+	// then lost with [ReasonMaxHold] and released. Defaults to no limit.
 	MaxHold time.Duration
-	// Label tells people who holds a lock: it is the first part of every
-	// [Lock.Value]. It proves nothing. Up to 128 bytes of printable UTF-8
-	// without spaces. Defaults to host name, colon, process id.
+	// Label identifies the holder to operators. It is the prefix of every
+	// [Lock.Value], and is not authenticated. It must be at most 128 bytes of
+	// printable UTF-8 without spaces. Defaults to "hostname:pid".
 	Label string
-	// Observer is told of everything that happens. Defaults to nobody.
+	// Observer receives the manager's events. Defaults to none.
 	Observer Observer
 }
 

@@ -1,19 +1,6 @@
-// Package dlm takes distributed locks: any number of processes on any number
-// of machines take turns on a named thing, over a store that they share.
-//
-// What two holders can never do: while [Lock.Deadline] lies ahead, clocks run
-// at about the same rate, and the store keeps what it acknowledged, nobody else
-// holds the key. Tokens rise strictly from holder to holder, so a resource that
-// refuses a lower [Lock.Token] than it has seen never accepts a stale holder.
-// And the holder is told of a loss, through [Lock.Done], before anyone else can
-// be granted the key.
-//
-// What can still happen: no lock service can stop a process that was paused
-// from going on, for a moment, after its lease ran out. Where that would do
-// harm, let the resource check the token. What each store promises is in
-// docs/GUARANTEES.md.
-//
-// Every store has a package of its own, which makes a [Manager]:
+// Package dlm provides distributed locks over a store that all processes share,
+// such as Redis, PostgreSQL or etcd. Each store has a package under backends
+// whose NewLockManager returns a [Manager]. Share one manager per process.
 //
 //	m, err := sqlitelock.NewLockManager("/var/lib/app/locks.db", nil, nil)
 //	if err != nil {
@@ -22,9 +9,66 @@
 //	defer m.Close(context.Background())
 //
 //	err = dlm.WithDistributedLock(ctx, m, "payment:42", 30*time.Second, func(ctx context.Context) error {
-//		return charge(ctx) // ctx ends if the lock is lost
+//		return charge(ctx) // ctx is canceled if the lock is lost
 //	})
 //
-// Limits across machines are a [Semaphore], many readers or one writer a
-// [ReadWriteLock], several keys at once a [MultiLock].
+// A lock is a lease: the store keeps it for a time to live (TTL), and the manager
+// renews it in the background. The TTL is how long others wait after a crash. It
+// does not limit how long the lock can be held.
+//
+// # Guarantees
+//
+// Until [Lock.Deadline], nobody else holds the key. [Lock.Done] closes before the
+// store can grant the key again. Each lock on a key has a larger [Lock.Token] than
+// all earlier ones. This assumes that the store keeps acknowledged writes and that
+// clocks run at nearly the same rate; docs/GUARANTEES.md has the details.
+//
+// A process that is paused for longer than its lease can resume and act before it
+// notices the loss. No lock can prevent that. Where it would do harm, have the
+// resource reject tokens below the highest it has seen; see package fence.
+//
+// # Acquiring
+//
+// Prefer [WithDistributedLock], which acquires a lock, calls a function and
+// releases the lock. To hold a [Lock] yourself, call [Manager.AcquireLock], which
+// waits, or [Manager.TryLock], which does not. Built on these are:
+//
+//   - [Semaphore]: up to n holders at a time.
+//   - [ReadWriteLock]: many readers or one writer.
+//   - [AcquireMulti]: several keys, all or none.
+//   - [LeaderElection]: one leader among several nodes.
+//   - [Once]: one run of each tick of a scheduled job.
+//
+// # Releasing
+//
+// Call [Lock.Release], even after a loss, and check its error: [ErrLost] means that
+// the work may not have been exclusive. The other methods serve special cases:
+//
+//   - [Manager.ReleaseLock] does the same through a [LockManager]. Use it in code
+//     that accepts the interface, so that a wrapper sees the release.
+//   - [Manager.ReleaseAfter] keeps the key held for a while after the work.
+//   - [Manager.ReleaseHandle] releases a lock that [Manager.Detach] turned into a
+//     [Handle], usually in another process.
+//   - [Manager.ForceRelease] removes another holder's lock. It breaks mutual
+//     exclusion unless that holder is dead.
+//   - [Manager.Close] releases the locks that remain at shutdown.
+//
+// # Interfaces
+//
+// Use [*Manager] unless your code must also accept a wrapper, such as those of
+// packages secure and clockskew. Then take the smallest interface that serves:
+//
+//   - [LockManager] for exclusive locks, [WithDistributedLock], [AcquireMulti] and [Once].
+//   - [OptionsManager] for [AcquireOptions], [Semaphore], [ReadWriteLock] and [LeaderElection].
+//   - [DowngradeManager] for [ReadWriteLock.Downgrade].
+//
+// Tests need no mock: package locktest provides a real manager with injectable
+// faults. To add a store, implement the interfaces of package driver.
+//
+// # Terms
+//
+// A lock's value ([Lock.Value]) is the unique string that identifies one
+// acquisition in the store. The Owner fields of [HolderInfo], [WaiterInfo] and
+// [DeadlockWait] contain lock values. Everywhere else in this package, an owner is
+// the identity that [WithOwner] sets for re-entry. A handle is always a [Handle].
 package dlm

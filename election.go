@@ -8,73 +8,72 @@ import (
 	"time"
 )
 
-// ElectionCallbacks are told of the terms of a node. Each may be nil. For every
-// call of OnElected there is one of OnLost, and no term begins before the
-// callbacks of the one before have returned.
+// ElectionCallbacks are the functions that [LeaderElection.Run] calls for each
+// term. Any of them may be nil. Every call of OnElected is paired with one of
+// OnLost. A node's next term begins only after all callbacks have returned.
 //
-// A panic in a callback ends the term: its context ends, the leadership is
-// given up, and then the panic goes on in the caller of Run, or in a goroutine
-// of its own after Start, where it ends the process.
+// If a callback panics, the node cancels the term's context and resigns. The panic
+// then continues in the caller of Run; after Start, it crashes the process.
 //
 // OnLost and OnOverrun must not call Stop or StepDown, which would wait for them.
 type ElectionCallbacks struct {
-	// OnElected is the work of a leader. Its context ends with the leadership,
-	// before anyone else can lead: when the lease is lost or cannot be renewed
-	// (see ElectionConfig.Grace), on StepDown, on Stop, and with the context of
-	// Run. [context.Cause] is the loss, if it was one, and
-	// [LockFromContext] gets the lock. OnElected then has to return: the
-	// leadership is given up only when it has, and renewed until then. However
-	// long it takes, it holds up no renewal.
+	// OnElected does the leader's work. The term is a fencing token, larger than
+	// that of every earlier leader. [LockFromContext] returns the leader's lock.
 	//
-	// The term is a fencing token: larger than that of every leader before. Pass
-	// it on to what the work changes.
+	// The context is canceled before another node can lead: when the lease is lost
+	// or cannot be renewed (see ElectionConfig.Grace), by StepDown or Stop, and
+	// with the context of Run. After a loss, its [context.Cause] matches [ErrLost].
+	// OnElected must then return. Until it does, the node keeps renewing the lease
+	// and does not resign.
 	//
-	// The node goes on leading if OnElected returns early. Call StepDown if
-	// the work has failed, and another node is to try.
+	// Returning early does not end the term. Call StepDown if the work has failed,
+	// or use [LeaderElection.Lead], which resigns when its function returns.
 	OnElected func(ctx context.Context, term int64)
-	// OnLost is called once for each call of OnElected, when its context has
-	// ended and OnElected has returned. If the lease was lost meanwhile, it waits
-	// for OnElected no longer than 100ms. IsLeader says no by then. Unless the
-	// lease was lost, the leadership is given up when OnLost has returned, or
-	// one TTL later, so that what was started in OnElected can be stopped here.
-	// (A term that is lost in the very moment in which it begins, in a process
-	// that stands still just then, can have OnLost begin before OnElected.)
+	// OnLost is called when the term's context has been canceled and OnElected has
+	// returned. IsLeader is false by then. The node resigns when OnLost returns, or
+	// after one TTL, so OnLost can stop work that OnElected started.
+	//
+	// If the lease was lost, OnLost waits at most 100ms for OnElected. In a process
+	// that is paused just as its term begins, it can even start before OnElected.
 	OnLost func(term int64)
-	// OnOverrun is called before OnLost if the lease was lost, and another node
-	// may lead, while OnElected still has not returned 100ms later. A program that
-	// must not have two leaders at work ends itself here.
+	// OnOverrun is called before OnLost if OnElected is still running 100ms after
+	// the lease was lost. Another node may be leading by then. A program that must
+	// not have two active leaders should exit here.
 	OnOverrun func(term int64)
 }
 
-// LeaderElection makes one of the nodes that campaign for a key the leader, and
-// another one when it steps down, stops or dies. The election is a lock on that
-// key, its queue are the nodes that stand by, and a term is the lock's fencing
+// LeaderElection is one node in an election. Of the nodes that campaign for a key,
+// one is the leader; when it resigns or dies, the next takes over. The election is
+// a lock on the key: the candidates are its waiters, and the term is its fencing
 // token.
 //
-// What is not guaranteed: a leader that was paused past the end of its lease
-// can act for a moment before it notices, and work that does not heed its
-// context goes on. Only a resource that checks the term is safe from that.
-// While the store cannot be reached, nobody leads for longer than a TTL.
+// Use [LeaderElection.Lead] to run a function as leader, or [LeaderElection.Run] to
+// campaign continuously with callbacks.
 //
-// It is safe for concurrent use. Stop it before the manager is closed: Close
-// ends the term as a loss, and stops renewing while the callbacks return.
+// A leader that cannot reach the store stops leading within one TTL. But one that
+// was paused past its deadline can act before it notices, and work that ignores its
+// context keeps running. Only a resource that checks the term is safe from that.
+//
+// A LeaderElection is safe for concurrent use. Stop it before you close the manager:
+// [Manager.Close] ends the term as a loss, and does not renew the lease while the
+// leader's work stops.
 type LeaderElection struct {
 	m      OptionsManager
 	key    string
 	nodeID string
 	cfg    ElectionConfig
-	late   time.Duration // by how much a renewal may be late, if the lease is long enough
-	unfair bool          // whoever releases the lock may get it again before those who wait
+	late   time.Duration // time allowed for a slow renewal, if the lease is long enough
+	unfair bool          // a node that resigns could overtake the waiting candidates
 
 	mu   sync.Mutex
-	run  *electionRun // the last one, or nil
-	term *term        // the present one, or nil
+	run  *electionRun // the latest, or nil
+	term *term        // the current one, or nil
 }
 
-// electionRun is one call of Run or Start.
+// electionRun is one call of Lead, Run or Start.
 type electionRun struct {
 	cancel context.CancelFunc
-	done   chan struct{} // closed when nothing of it runs any more
+	done   chan struct{} // closed when the run and its callbacks have returned
 	err    error         // set before done is closed
 }
 
@@ -83,17 +82,17 @@ func (r *electionRun) end() {
 	close(r.done)
 }
 
-// NewLeaderElection returns a node of the election on the key. It does nothing
-// yet: call Run or Start, or, for a mere observer, Leader or Watch. All nodes
-// must use the same key, which nothing else may lock.
+// NewLeaderElection returns a node of the election on the key. It does not contact
+// the store. Call Lead, Run or Start to campaign, or Leader or Watch to observe. All
+// nodes must use the same key, and nothing else may lock it.
 //
-// The node id is what observers learn of the leader: up to 128 bytes of
-// printable UTF-8 without spaces. Two nodes with the same id are two nodes all
-// the same. A nil cfg means the defaults.
+// The node id is what observers see of the leader. It must be at most 128 bytes of
+// printable UTF-8 without spaces. Two nodes with the same id still exclude each
+// other. A nil cfg selects the defaults.
 //
-// The manager must renew its locks; its LockConfig.MaxHold bounds a term, less the
-// grace, and must be longer than that. Whatever is wrong with an argument, the error
-// matches [ErrInvalid], and names the field and its bound.
+// The manager must renew its locks. If it has a LockConfig.MaxHold, that must
+// exceed the grace period, and a term lasts at most MaxHold minus the grace period.
+// An invalid argument gives an error that matches [ErrInvalid].
 func NewLeaderElection(m OptionsManager, key, nodeID string, cfg *ElectionConfig) (*LeaderElection, error) {
 	if m == nil {
 		return nil, invalidf("manager is nil")
@@ -114,20 +113,20 @@ func NewLeaderElection(m OptionsManager, key, nodeID string, cfg *ElectionConfig
 	return &LeaderElection{m: m, key: key, nodeID: nodeID, cfg: conf, late: late, unfair: !m.Properties().FairQueue}, nil
 }
 
-// Run campaigns, leads, and campaigns again, until ctx ends or Stop is called.
-// It then gives the leadership up, after the work has stopped, and returns when
-// nothing of the election runs any more. The context of OnElected is derived
-// from ctx. The callbacks are not changed by Run; nil means none.
+// Run campaigns, leads and campaigns again until ctx ends or Stop is called. It then
+// waits for the callbacks, resigns and returns. The context of OnElected is derived
+// from ctx. callbacks may be nil.
 //
-// Run returns nil if it was asked to end, or the error of the last release or
-// withdrawal, such as one matching [ErrIndeterminate]: another node may then have
-// to wait for the TTL. It ends by itself, with the error, if going on is pointless: the
-// manager was closed ([ErrClosed]), or the key is in use for something else
-// ([ErrInvalid]). It retries failures of the store, refused credentials included,
-// for as long as it takes, and reports them to the manager's [Observer].
+// After a requested stop, Run returns nil, or the error from releasing the lock or
+// leaving the queue. If that matches [ErrIndeterminate], the next leader may have
+// to wait for the TTL.
 //
-// If the election runs already, the error matches [ErrInvalid]. It may be run
-// again once it has ended.
+// Run retries store failures without limit, including refused credentials, and
+// reports them to the manager's [Observer]. It returns early only if the manager is
+// closed ([ErrClosed]) or the key is in use for something else ([ErrInvalid]).
+//
+// If the node is already campaigning, the error matches [ErrInvalid]. Run can be
+// called again after it has returned.
 func (e *LeaderElection) Run(ctx context.Context, callbacks *ElectionCallbacks) error {
 	r, ctx, err := e.begin(ctx)
 	if err != nil {
@@ -136,7 +135,7 @@ func (e *LeaderElection) Run(ctx context.Context, callbacks *ElectionCallbacks) 
 	return e.serve(ctx, r, callbacks)
 }
 
-// Start is Run in the background: it returns at once, and Stop ends it and
+// Start calls Run in the background and returns at once. Stop ends the run and
 // returns its error.
 func (e *LeaderElection) Start(ctx context.Context, callbacks *ElectionCallbacks) error {
 	r, ctx, err := e.begin(ctx)
@@ -166,7 +165,7 @@ func (e *LeaderElection) begin(ctx context.Context) (*electionRun, context.Conte
 	return e.run, ctx, nil
 }
 
-// serve is the life of a run.
+// serve executes a run that begin has registered.
 func (e *LeaderElection) serve(ctx context.Context, r *electionRun, callbacks *ElectionCallbacks) error {
 	defer r.end()
 	var cb ElectionCallbacks
@@ -182,17 +181,17 @@ func (e *LeaderElection) campaign(ctx context.Context, cb *ElectionCallbacks) er
 	failures := 0
 	for {
 		began := time.Now()
-		// An owner for re-entry would let two nodes of a process lead at once.
+		// Clear the owner: re-entry would let two nodes of one process lead at once.
 		lock, err := e.m.Acquire(WithOwner(ctx, ""), e.key, e.cfg.TTL, &AcquireOptions{Label: e.nodeID})
 		switch {
 		case err == nil:
-			asked := false // the term ended as somebody wanted it
+			asked := false // the term ended on request, not by a loss
 			asked, err = e.lead(ctx, lock, cb)
 			if ctx.Err() != nil || unrecoverable(err) {
 				return err
 			}
 			switch {
-			case !asked && time.Since(began) < e.cfg.MaxRetryInterval: // terms that do not last are failures
+			case !asked && time.Since(began) < e.cfg.MaxRetryInterval: // back off if terms are lost quickly
 				if failures++; failures > 1 {
 					sleep(ctx, ctx, e.cfg.backoff(failures-1))
 				}
@@ -218,11 +217,12 @@ func (e *LeaderElection) campaign(ctx context.Context, cb *ElectionCallbacks) er
 	}
 }
 
-// Stop ends Run or Start, and waits until nothing of it runs any more, or until
-// ctx ends; Stop may then be called again. It returns the error of the run (see
-// Run) or of the context. Called with the context that OnElected was given, it
-// does not wait, and ends the run of that term only. If nothing was started, it
-// does nothing.
+// Stop ends Lead, Run or Start, and waits until the node has left the election. It
+// returns the error that Run would return. If ctx ends first, Stop returns the
+// context's error and can be called again. If nothing was started, it does nothing.
+//
+// Called with a term's context, Stop does not wait, and affects only the run that
+// the term belongs to.
 func (e *LeaderElection) Stop(ctx context.Context) error {
 	if ctx == nil {
 		return invalidf("context is nil")
@@ -251,15 +251,16 @@ func (e *LeaderElection) Stop(ctx context.Context) error {
 	}
 }
 
-// StepDown gives the leadership up: the context of OnElected ends, and as soon
-// as it and OnLost have returned, the next node in the queue leads. This node
-// queues up again, behind the others; if there are none, it leads again at once.
+// StepDown ends the current term. It cancels the term's context, and resigns once
+// the leader's work and OnLost have returned. Under Run or Start, the node rejoins
+// at the back of the queue, and leads again at once if the queue is empty. If the
+// node is not the leader, StepDown does nothing.
 //
-// StepDown waits until the leadership has been given up, or until ctx ends, but
-// what it began goes on all the same. Called with the context that OnElected was
-// given, it does not wait, and ends that term only. It returns the error of the release: if it matches
-// [ErrIndeterminate], the others may have to wait for the TTL. If the node does
-// not lead, it does nothing.
+// StepDown waits until the node has resigned, and returns the error of the release.
+// If that matches [ErrIndeterminate], the next leader may have to wait for the TTL.
+// If ctx ends first, StepDown returns the context's error and the node still resigns.
+//
+// Called with a term's context, StepDown does not wait, and affects only that term.
 func (e *LeaderElection) StepDown(ctx context.Context) error {
 	if ctx == nil {
 		return invalidf("context is nil")
@@ -288,13 +289,12 @@ func (e *LeaderElection) StepDown(ctx context.Context) error {
 	}
 }
 
-// IsLeader says whether this node leads. The answer may be old as soon as it is
-// given: work that must not outlive the leadership belongs under the context of
-// OnElected, and what it changes should check the term.
+// IsLeader reports whether this node is the leader. The result can be stale at once,
+// so run the leader's work under the term's context, and fence its writes with the term.
 func (e *LeaderElection) IsLeader() bool { return e.leading() != nil }
 
-// Term returns the term that this node leads, or 0 if it does not lead. Terms
-// rise strictly from leader to leader.
+// Term returns the current term if this node is the leader, and 0 otherwise. Each
+// term is larger than all earlier ones.
 func (e *LeaderElection) Term() int64 {
 	if t := e.leading(); t != nil {
 		return t.lock.Token

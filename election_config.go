@@ -6,33 +6,33 @@ import (
 	"github.com/go-dlm/dlm/internal/lease"
 )
 
-// ElectionConfig configures a [LeaderElection]. A nil *ElectionConfig means the
-// defaults, and so does the zero value of each field. It is copied.
+// ElectionConfig configures a [LeaderElection]. A nil *ElectionConfig or a zero
+// field selects the default. The election keeps a copy.
 type ElectionConfig struct {
-	// TTL is how long the others wait for a leader that died or was cut off. It
-	// must be between [MinTTL] and [MaxTTL], and longer than the manager's
-	// renewal interval. The store may raise it to its floor. Defaults to 15s.
+	// TTL is how long the other nodes wait for a leader that has died or lost its
+	// connection. It must be between [MinTTL] and [MaxTTL], and longer than the
+	// manager's renewal interval. The store may raise it to its own minimum.
+	// Defaults to 15s.
 	TTL time.Duration
-	// Grace is how long before the end of the lease the context of OnElected
-	// ends if the lease cannot be renewed, so that the work can stop before
-	// anyone else may lead. It must be below the TTL less the drift margin (see
-	// [Lock.Deadline]) and one and a half renewal intervals. Leases that are
-	// shorter than the TTL have a shorter one, half of what their renewal
-	// leaves: after a hand-over until the first renewal, and on stores whose
-	// sessions are shorter. Negative means none: the context then ends with
-	// the lease. Defaults to a fifth of the TTL, or less if the renewal
-	// interval leaves less.
+	// Grace is the time that the leader's work gets to stop if the lease cannot be
+	// renewed: the term's context is canceled this long before [Lock.Deadline]. It
+	// must be below the TTL minus the drift margin and 1.5 renewal intervals. A
+	// negative value means no grace period. Defaults to a fifth of the TTL, or less
+	// if the renewal interval leaves no room for that.
+	//
+	// A lease can be shorter than the TTL: between a hand-over and the first
+	// renewal, and on stores with shorter sessions. The grace period then shrinks,
+	// at most to half the time from the planned renewal to the deadline.
 	Grace time.Duration
-	// RetryInterval is the pause after a failed campaign, which is one that the
-	// manager's own retries (see [LockConfig]) did not save. It doubles with
-	// every further failure up to MaxRetryInterval, and each pause is cut at
-	// random by up to a half. Defaults to 100ms, or to MaxRetryInterval if that
-	// is shorter.
+	// RetryInterval is the delay after a campaign has failed despite the manager's
+	// own retries (see [LockConfig]). It doubles with each further failure, up to
+	// MaxRetryInterval. Jitter shortens each delay by up to half. Defaults to
+	// 100ms, or to MaxRetryInterval if that is shorter.
 	RetryInterval time.Duration
-	// MaxRetryInterval must not be below RetryInterval. Defaults to 5s, or to
-	// RetryInterval if that is longer.
+	// MaxRetryInterval is the longest delay between campaigns. It must not be below
+	// RetryInterval. Defaults to 5s, or to RetryInterval if that is longer.
 	MaxRetryInterval time.Duration
-	// PollInterval is how often Watch asks the store. Defaults to 1s.
+	// PollInterval is how often Watch polls the store. Defaults to 1s.
 	PollInterval time.Duration
 }
 
@@ -43,8 +43,8 @@ const (
 	defaultElectionPoll     = time.Second
 )
 
-// withDefaults checks the configuration and fills in the defaults. It also returns
-// by how much a renewal may be late.
+// withDefaults validates the configuration and fills in the defaults. It also returns
+// the time allowed for a slow renewal before the grace period begins.
 func (c *ElectionConfig) withDefaults(m OptionsManager) (cfg ElectionConfig, late time.Duration, err error) {
 	if c != nil {
 		cfg = *c

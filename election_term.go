@@ -11,18 +11,18 @@ import (
 // overrunTimeout is how long work may run after a loss before OnOverrun is called.
 const overrunTimeout = 100 * time.Millisecond
 
-// term is the time for which a node leads.
+// term is one period of leadership.
 type term struct {
 	run    *electionRun
 	lock   *Lock
 	ctx    context.Context
 	cancel context.CancelCauseFunc
-	over   chan struct{} // closed when the leadership has been given up, or lost
+	over   chan struct{} // closed when the node has resigned
 	err    error         // of the release; set before over is closed
 	loss   error         // why the term was lost, or nil; set before over is closed
 }
 
-// termKey finds the term of an election that a context belongs to.
+// termKey is the context key of an election's term.
 type termKey struct{ e *LeaderElection }
 
 // termOf returns the term that ctx belongs to, or nil.
@@ -31,13 +31,13 @@ func (e *LeaderElection) termOf(ctx context.Context) *term {
 	return t
 }
 
-// errLeaseEnds is why a term ends before its lease.
+// errLeaseEnds is the cause of a term that ends because its grace period has begun.
 var errLeaseEnds = fmt.Errorf("%w: the lease of the leader was not renewed in time, or may not be renewed any longer", ErrLost)
 
-// lead is one term. It returns when nothing of it runs any more, with the error
-// of the release, and says whether the term has ended because that was asked for.
+// lead serves one term, and returns after all its callbacks. It reports whether the
+// term ended on request, and the error of the release.
 func (e *LeaderElection) lead(ctx context.Context, lock *Lock, cb *ElectionCallbacks) (asked bool, err error) {
-	if lock.g != nil { // of another manager than the one that was checked
+	if lock.g != nil { // NewLeaderElection cannot see a wrapped manager's settings
 		if err := lock.g.m.cfg.checkTerm(e.cfg.Grace); err != nil {
 			_, releaseErr := e.resign(lock)
 			return false, errors.Join(err, releaseErr)
@@ -83,12 +83,11 @@ func (e *LeaderElection) lead(ctx context.Context, lock *Lock, cb *ElectionCallb
 		panics = false
 	}()
 	<-t.ctx.Done()
-	return false, nil // for what it is see above
+	return false, nil // the deferred function sets the results
 }
 
-// conclude ends a term: it waits for the end of its context, and of the work,
-// calls OnLost and gives the leadership up. It returns what a callback panicked
-// with.
+// conclude waits for the term's context and its work to end, calls OnLost and
+// resigns. It returns the value of a panic in OnOverrun or OnLost.
 func (e *LeaderElection) conclude(t *term, cb *ElectionCallbacks, worked <-chan struct{}) (panicked any) {
 	e.watchLease(t)
 	overrun := false
@@ -128,15 +127,15 @@ func (e *LeaderElection) conclude(t *term, cb *ElectionCallbacks, worked <-chan 
 	return panicked
 }
 
-// watchLease waits for the end of the term's context, which it ends if the lease
-// was not renewed in time.
+// watchLease returns when the term's context has ended. It cancels that context if
+// the grace period begins without a renewal.
 func (e *LeaderElection) watchLease(t *term) {
 	if e.cfg.Grace == 0 {
 		<-t.ctx.Done()
 		return
 	}
-	// A renewal that has succeeded plans the next, also where the deadline is that
-	// of a session which was kept alive before.
+	// A successful renewal can leave the deadline unchanged if the lease belongs to a
+	// session. It still schedules the next renewal, which changes the slack.
 	known, plan := instant(-1), instant(-1)
 	for t.ctx.Err() == nil {
 		deadline, slack, now := t.lock.lease()
@@ -171,7 +170,7 @@ func (e *LeaderElection) setTerm(t *term) {
 	e.term = t
 }
 
-// leading returns the present term, or nil if the node does not lead.
+// leading returns the current term, or nil if the node is not the leader.
 func (e *LeaderElection) leading() *term {
 	e.mu.Lock()
 	t := e.term

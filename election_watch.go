@@ -5,16 +5,15 @@ import (
 	"math/rand/v2"
 )
 
-// LeaderInfo says who leads. It is zero if nobody does.
+// LeaderInfo identifies a leader. The zero value means that there is none.
 type LeaderInfo struct {
 	NodeID string
 	Term   int64
 }
 
-// Leader asks the store who leads. The zero LeaderInfo says that nobody does.
-// The answer may be old by the time it arrives, and a leader that died is seen
-// until its lease has run out. On a store that cannot be read, the error matches
-// [errors.ErrUnsupported].
+// Leader reads the current leader from the store. The result can be stale at once,
+// and a dead leader is reported until its lease expires. If the store does not
+// support inspection, the error matches [errors.ErrUnsupported].
 func (e *LeaderElection) Leader(ctx context.Context) (LeaderInfo, error) {
 	info, err := e.m.GetLock(ctx, e.key)
 	if err != nil || len(info.Holders) == 0 {
@@ -24,15 +23,14 @@ func (e *LeaderElection) Leader(ctx context.Context) (LeaderInfo, error) {
 	return LeaderInfo{NodeID: labelOf(h.Owner), Term: h.Token}, nil
 }
 
-// Watch calls changed with the leader, and again whenever that has changed: for
-// a new leader, a new term of the same one, and for none. It asks the store every
-// ElectionConfig.PollInterval, so it may miss what lasts less, but not the last
-// change. It calls changed from its own goroutine, and holds up nobody else
-// while changed runs.
+// Watch calls changed with the current leader, and again after each change: a new
+// leader, a new term, or no leader. It polls every ElectionConfig.PollInterval, so
+// it can miss a shorter term, but it always reports the latest state. changed runs
+// in the goroutine that called Watch, and delays only the next poll.
 //
-// Watch goes on until ctx ends, and returns the context's error. While the
-// store cannot be read it calls nothing and goes on trying. It ends by itself
-// with an error that matches [ErrClosed] or [errors.ErrUnsupported].
+// Watch runs until ctx ends, and returns the context's error. It retries store
+// failures without calling changed. It returns early only for a permanent error,
+// such as [ErrClosed] or [errors.ErrUnsupported].
 func (e *LeaderElection) Watch(ctx context.Context, changed func(LeaderInfo)) error {
 	switch {
 	case ctx == nil:

@@ -8,42 +8,40 @@ import (
 	"github.com/go-dlm/dlm/driver"
 )
 
-// The sentinels that callers match with [errors.Is]. What a backend or a
-// pattern refuses on principle matches [errors.ErrUnsupported]; the errors of
-// a context that ended match [context.Canceled] or [context.DeadlineExceeded].
+// Errors to match with [errors.Is]. A feature that the store lacks gives
+// [errors.ErrUnsupported]. A call whose context ended matches [context.Canceled]
+// or [context.DeadlineExceeded].
 var (
-	// ErrHeld: the key is taken, or others wait for it. TryLock returns it at
-	// once; AcquireLock returns it together with the context's error when the
-	// context ended while waiting. The details are in a [*LockConflictError].
+	// ErrHeld reports that the key is held or that others are waiting for it.
+	// TryLock returns it at once. AcquireLock returns it with the context's error
+	// if the context ends during the wait. A [*LockConflictError] has the details.
 	ErrHeld = driver.ErrHeld
-	// ErrLost: the lock ceased to be ours without being released. The details
-	// are in a [*LostError].
+	// ErrLost reports that a lock ended without being released. A [*LostError]
+	// has the reason.
 	ErrLost = driver.ErrLost
-	// ErrReleased: the caller has already released this handle.
+	// ErrReleased reports that the caller has already released the lock.
 	ErrReleased = driver.ErrReleased
-	// ErrIndeterminate: no answer came from the store, so the outcome is
-	// unknown. After a failed acquire, something may remain in the store for
-	// one TTL at most; after a failed release, the key may stay taken until
-	// the TTL has run out, and Release may be called again.
+	// ErrIndeterminate reports that the store did not respond, so the request may
+	// or may not have taken effect. A failed acquisition or release may leave the
+	// key held until the lease expires. Release can be called again.
 	ErrIndeterminate = driver.ErrIndeterminate
-	// ErrClosed: the manager has been closed.
+	// ErrClosed reports that the manager has been closed.
 	ErrClosed = driver.ErrClosed
-	// ErrNotApplied: the store certainly did not carry the request out.
+	// ErrNotApplied reports that a request failed and had no effect on the store.
 	ErrNotApplied = driver.ErrNotApplied
-	// ErrInvalid: an argument or an option is wrong; the message names it.
-	// Nothing was sent to the store, or the store refused it unchanged.
+	// ErrInvalid reports an invalid argument or option, which the message names.
+	// The call had no effect on the store.
 	ErrInvalid = driver.ErrInvalid
-	// ErrDeadlock: the acquisition would have waited in a circle of owners, each
-	// of whom waits for a key of the next. It was refused, and nothing is left of
-	// it; what its owner holds stays held. Acquisitions that do not wait never get
-	// it, nor do those without an owner, see [WithOwner]. The details are in a
-	// [*DeadlockError].
+	// ErrDeadlock reports that waiting would have closed a wait-for cycle between
+	// owners; see [WithOwner]. The request has left the queue, and its owner's
+	// other locks stay held. Only calls that have an owner and wait can get it. A
+	// [*DeadlockError] describes the cycle.
 	ErrDeadlock = driver.ErrDeadlock
 )
 
-// Types of package driver that users of dlm meet.
+// Error types shared with package driver.
 type (
-	// LostError carries the reason of a loss.
+	// LostError describes a lost lock. It matches [ErrLost].
 	LostError = driver.LostError
 	// LostReason says why a lock was lost.
 	LostReason = driver.LostReason
@@ -51,41 +49,40 @@ type (
 	// permissions, or is not set up for locks. It matches [ErrInvalid], but a later
 	// call on the same manager can succeed.
 	RefusedError = driver.RefusedError
-	// LimitError says that a key is in use with another limit.
+	// LimitError reports that a key is in use with a different limit. It matches
+	// [ErrInvalid].
 	LimitError = driver.LimitError
-	// DeadlockError says who waits for whom in a circle.
+	// DeadlockError describes a wait-for cycle. It matches [ErrDeadlock].
 	DeadlockError = driver.DeadlockError
-	// DeadlockWait is one of those who wait; its Owner is what would be its
-	// [Lock.Value].
+	// DeadlockWait is one waiting request in a cycle. Its Owner field is the
+	// request's lock value (see [Lock.Value]).
 	DeadlockWait = driver.DeadlockWait
 )
 
-// The reasons for a loss, see [LostError].
+// The reasons in a [LostError].
 const (
-	ReasonExpired = driver.ReasonExpired
-	ReasonGone    = driver.ReasonGone
-	ReasonTaken   = driver.ReasonTaken
-	ReasonSession = driver.ReasonSession
-	ReasonMaxHold = driver.ReasonMaxHold
-	ReasonClosed  = driver.ReasonClosed
+	ReasonExpired = driver.ReasonExpired // the deadline passed without a renewal
+	ReasonGone    = driver.ReasonGone    // the store no longer has the lock, and the key is free
+	ReasonTaken   = driver.ReasonTaken   // the key has another holder
+	ReasonSession = driver.ReasonSession // the store ended the lock's session
+	ReasonMaxHold = driver.ReasonMaxHold // the lock reached its MaxHold
+	ReasonClosed  = driver.ReasonClosed  // the manager was closed
 )
 
-// LockConflictError says who held the key when it was refused. It matches
-// [ErrHeld].
+// LockConflictError describes why a key could not be acquired. It matches [ErrHeld].
 type LockConflictError struct {
 	Key string
-	// Holder is the Value of one of the locks on the key, or empty if the key
-	// was free but others were waiting. With several permits it may also not be
-	// known.
+	// Holder is the [Lock.Value] of one current holder. It is empty if the key was
+	// free but others were waiting, and may be empty for a semaphore.
 	Holder string
-	// Remaining is how long that lock runs unless it is renewed, at the time
-	// of the answer; zero if not known.
+	// Remaining is how long that holder's lease had left when the store
+	// responded, or zero if unknown.
 	Remaining time.Duration
-	// Position was the caller's place in the queue, 1 being the head; 0 if it
-	// was not waiting.
+	// Position is the caller's last position in the queue, starting at 1. It is 0
+	// if the caller was not queued.
 	Position int
-	// Reason says why the key was refused although nobody is known to hold it, such
-	// as a pause after a failover. It is usually empty.
+	// Reason explains a refusal without a known holder, such as a pause after a
+	// failover. It is usually empty.
 	Reason string
 }
 
@@ -106,14 +103,13 @@ func (e *LockConflictError) Error() string {
 // Unwrap returns [ErrHeld].
 func (e *LockConflictError) Unwrap() error { return ErrHeld }
 
-// UpgradeError says that an owner (see [WithOwner]) asked for a key exclusively
-// that it holds shared: it would wait for itself. It must release the shared lock
-// first, and take into account that others may come between. (The other way round
-// there is [ReadWriteLock.Downgrade].) It matches
-// [ErrInvalid].
+// UpgradeError reports that an owner (see [WithOwner]) requested an exclusive lock
+// on a key that it holds shared, and so would wait for itself. It must release the
+// shared lock first; another writer may get the key in between. UpgradeError
+// matches [ErrInvalid].
 type UpgradeError struct {
 	Key string
-	// Token is that of the shared lock.
+	// Token is the shared lock's token.
 	Token int64
 }
 
@@ -125,8 +121,8 @@ func (e *UpgradeError) Error() string {
 // Unwrap returns [ErrInvalid].
 func (e *UpgradeError) Unwrap() error { return ErrInvalid }
 
-// Error is what the methods of [Manager] and [Lock] return: what was tried,
-// on which key and backend, and why it failed.
+// Error is the error type of the methods of [Manager] and [Lock]. It adds the
+// operation, the key and the backend to the underlying error.
 type Error struct {
 	// Op is "acquire", "try", "extend", "release", "downgrade", "get", "list",
 	// "force", "close" or "check".
@@ -135,7 +131,7 @@ type Error struct {
 	Key string
 	// Backend is the name of the backend.
 	Backend string
-	// Err is the failure.
+	// Err is the underlying error.
 	Err error
 }
 
@@ -146,15 +142,15 @@ func (e *Error) Error() string {
 	return fmt.Sprintf("%s %q on %s: %v", e.Op, e.Key, e.Backend, e.Err)
 }
 
-// Unwrap returns the failure.
+// Unwrap returns the underlying error.
 func (e *Error) Unwrap() error { return e.Err }
 
-// invalidf says what is wrong with an argument.
+// invalidf returns an error that matches ErrInvalid.
 func invalidf(format string, args ...any) error {
 	return fmt.Errorf("%w: "+format, append([]any{ErrInvalid}, args...)...)
 }
 
-// permanent says whether repeating a request cannot help.
+// permanent reports whether retrying a request cannot help.
 func permanent(err error) bool {
 	return refused(err) || errors.Is(err, ErrClosed)
 }
@@ -169,7 +165,7 @@ func passingRefusal(err error) bool {
 // unrecoverable reports whether long-running work must give up after err.
 func unrecoverable(err error) bool { return permanent(err) && !passingRefusal(err) }
 
-// refused says whether the store turned a request down without any effect.
+// refused reports whether the store rejected a request without applying it.
 func refused(err error) bool {
 	return errors.Is(err, ErrInvalid) || errors.Is(err, ErrDeadlock) || errors.Is(err, errors.ErrUnsupported)
 }
@@ -179,7 +175,7 @@ func conflict(key string, held *driver.HeldError) *LockConflictError {
 	return &LockConflictError{Key: key, Holder: held.Holder, Remaining: max(held.Remaining, 0), Position: held.Position, Reason: held.Reason}
 }
 
-// unsupported says what a backend refuses on principle.
+// unsupported returns an error that matches errors.ErrUnsupported.
 func unsupported(format string, args ...any) error {
 	return fmt.Errorf("dlm: "+format+": %w", append(args, errors.ErrUnsupported)...)
 }

@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// observe tells the observer of an event in the caller's own goroutine.
+// observe delivers an event in the caller's goroutine.
 func (m *Manager) observe(e Event) {
 	if m.cfg.Observer == nil {
 		return
@@ -15,8 +15,8 @@ func (m *Manager) observe(e Event) {
 	observe(m.cfg.Observer, e)
 }
 
-// report tells the observer of an event in the background, in order. It is
-// for those who hold the mutex or must not be held up.
+// report queues an event for ordered delivery in the background. It is for callers
+// that hold the mutex or must not block.
 func (m *Manager) report(e Event) {
 	if m.cfg.Observer == nil {
 		return
@@ -25,8 +25,8 @@ func (m *Manager) report(e Event) {
 	m.events.put(m.cfg.Observer, e)
 }
 
-// eventQueue hands events to an observer one after another. Its goroutine
-// lives only while there are some.
+// eventQueue delivers events to an observer in order. Its goroutine runs only while
+// there are events.
 type eventQueue struct {
 	mu      sync.Mutex
 	queue   []Event
@@ -61,7 +61,7 @@ func (q *eventQueue) run(o Observer) {
 	}
 }
 
-// drain waits until the observer has been told of everything.
+// drain waits until all queued events have been delivered.
 func (q *eventQueue) drain(ctx context.Context) error {
 	q.mu.Lock()
 	running := q.running

@@ -11,50 +11,43 @@ import (
 	"github.com/go-dlm/dlm/internal/lease"
 )
 
-// MaxMultiKeys is how many different keys a [MultiLock] may have.
+// MaxMultiKeys is the maximum number of distinct keys in a [MultiLock].
 const MaxMultiKeys = 64
 
-// MultiLock is locks on several keys that are held and given up as one: it is
-// held as long as all of them are. It exists only once obtained, and is safe for
+// MultiLock is a set of locks that are acquired and released together. It is held
+// while all of them are. [AcquireMulti] and [TryMulti] return one. It is safe for
 // concurrent use.
 //
-// Release it in any case, also after a loss: the loss of one key ends the whole,
-// but the locks on the other keys stay held, and are renewed, until Release, so
-// that what they protect is not open to others before the caller has stopped.
+// Always call Release, even after a loss. Losing one key ends the MultiLock, but the
+// other keys stay locked and renewed until Release, so that they remain protected
+// while the caller stops its work.
 type MultiLock struct {
 	m     LockManager
-	locks []*Lock // by rising key
+	locks []*Lock // sorted by key
 	done  <-chan struct{}
 
 	mu  sync.Mutex
 	err error // why it is no longer held, nil while it is
 }
 
-// AcquireMulti takes all of the keys for at least ttl, waiting until the context
-// ends, or none of them. A key that is given several times counts once; there
-// may be up to [MaxMultiKeys] others. The context bounds the wait only.
+// AcquireMulti acquires all the keys or none, waiting until ctx ends. The locks
+// outlive ctx. Duplicate keys count once, and at most [MaxMultiKeys] distinct keys
+// are allowed.
 //
-// Where the store can grant several keys in one step (see MultiAcquire in the
-// Properties), and m is a [*Manager] and no wrapper of one, it is asked for that
-// first: if all keys are free, and nobody waits for them, that one call takes them
-// all. It is a matter of speed only.
+// Keys are acquired one by one in byte order, so callers that take all their keys in
+// one call cannot deadlock. A caller that already holds other locks can; see
+// [WithOwner] for deadlock detection. While AcquireMulti waits for a key, it holds
+// the earlier ones. It renews them even if LockConfig.AutoRenew is Off, so that all
+// have nearly the full TTL left when it returns.
 //
-// Otherwise the keys are taken one after another, in the order of their bytes and not
-// in that in which they are given, so that callers who take all they need in one call
-// never wait for each other in a circle. Those who hold a lock, or a MultiLock, and
-// ask for more can, unless they keep to the same order; if they have an owner
-// ([WithOwner]) and the store detects it, one of them gets [ErrDeadlock]. While AcquireMulti waits
-// for a key, it holds those before it, and others wait for these; it keeps them
-// alive even if LockConfig.AutoRenew is Off, and in the end all of them have nearly
-// ttl before them.
+// As an optimization, free keys are acquired in one request if m is a [*Manager] and
+// its Properties have MultiAcquire. If the context's owner already holds one of the
+// keys, they are acquired one by one, and that key is re-entered.
 //
-// With a [WithOwner] context each key is entered again if its owner holds it; if it
-// holds one of them, they are taken one after another.
-//
-// If it fails, the error is that of the key that failed; it matches [ErrLost] if a
-// key that it had already was lost meanwhile. What it had taken is given back; if
-// that could not be confirmed, the error also matches [ErrIndeterminate], the
-// manager goes on trying in the background, and what is left ends with its TTL.
+// On failure, AcquireMulti releases what it has acquired and returns the error of the
+// key that failed, or [ErrLost] if an earlier key was lost during the wait. If it
+// cannot confirm the releases, the error also matches [ErrIndeterminate], and the
+// manager retries in the background until the leases expire.
 func AcquireMulti(ctx context.Context, m LockManager, keys []string, ttl time.Duration) (*MultiLock, error) {
 	if m == nil {
 		return nil, invalidf("manager is nil")
@@ -62,8 +55,8 @@ func AcquireMulti(ctx context.Context, m LockManager, keys []string, ttl time.Du
 	return acquireMulti(ctx, m, false, keys, ttl)
 }
 
-// TryMulti is AcquireMulti without the wait: if one of the keys is held, or others
-// wait for it, the error matches [ErrHeld], and none is kept.
+// TryMulti is like [AcquireMulti] but does not wait. If any key is held or has
+// waiters, the error matches [ErrHeld] and no key stays locked.
 func TryMulti(ctx context.Context, m LockManager, keys []string, ttl time.Duration) (*MultiLock, error) {
 	if m == nil {
 		return nil, invalidf("manager is nil")
@@ -71,7 +64,7 @@ func TryMulti(ctx context.Context, m LockManager, keys []string, ttl time.Durati
 	return acquireMulti(ctx, m, true, keys, ttl)
 }
 
-// take is how one key is taken.
+// take acquires one key.
 type take func(ctx context.Context, key string, ttl time.Duration) (*Lock, error)
 
 func acquireMulti(ctx context.Context, m LockManager, noWait bool, keys []string, ttl time.Duration) (*MultiLock, error) {
@@ -110,7 +103,7 @@ func acquireMulti(ctx context.Context, m LockManager, noWait bool, keys []string
 	return l, nil
 }
 
-// multiKeys sorts the keys, drops those given twice, and says what is wrong.
+// multiKeys validates the keys and returns them sorted, without duplicates.
 func multiKeys(keys []string) ([]string, error) {
 	for i, key := range keys {
 		if checkKey(key) != nil {
@@ -128,7 +121,7 @@ func multiKeys(keys []string) ([]string, error) {
 
 // takeAll takes the keys in turn.
 func (l *MultiLock) takeAll(ctx context.Context, one take, keys []string, ttl time.Duration) error {
-	// The wait ends with any lock that is there already.
+	// Losing a key that is already held cancels the wait for the next.
 	waitCtx, cancel := context.WithCancel(ctx)
 	var prolonging sync.WaitGroup
 	defer prolonging.Wait()
@@ -164,22 +157,21 @@ func (l *MultiLock) takeAll(ctx context.Context, one take, keys []string, ttl ti
 // renews says whether the manager renews the lock by itself.
 func (l *Lock) renews() bool { return l.g != nil && l.g.m.cfg.AutoRenew != Off }
 
-// prolong renews a lock, which nobody else does, until the context ends. The next
-// renewal comes after a third of the time that is left, so that one that failed is
-// repeated, the sooner the closer the deadline is.
+// prolong renews a lock without automatic renewal until ctx ends. It waits a third of
+// the remaining time between attempts, so retries get faster near the deadline.
 func (l *MultiLock) prolong(ctx context.Context, lock *Lock, ttl time.Duration) {
 	const shortest = 100 * time.Microsecond
 	for ctx.Err() == nil {
 		sleep(ctx, ctx, max(time.Until(lock.Deadline())/3, shortest))
-		// A loss ends the context, and is found out there.
+		// The error is not needed: a loss cancels the wait, and takeAll reports it.
 		callCtx, cancel := context.WithTimeout(ctx, max(time.Until(lock.Deadline())/2, shortest))
 		_ = l.m.ExtendLock(callCtx, lock, ttl)
 		cancel()
 	}
 }
 
-// freshen sees to it that all locks are held, and have nearly all of their TTL
-// before them if nobody renews them from here on.
+// freshen checks that all locks are still held. Without automatic renewal, it extends
+// them if one has used more than a tenth of its TTL.
 func (l *MultiLock) freshen(ctx context.Context, ttl time.Duration) error {
 	old := func(lock *Lock) bool {
 		return !lock.renews() && time.Until(lock.Deadline()) < lock.TTL-lease.DriftMargin(lock.TTL)-lock.TTL/10
@@ -187,13 +179,13 @@ func (l *MultiLock) freshen(ctx context.Context, ttl time.Duration) error {
 	if len(l.locks) == 1 || !slices.ContainsFunc(l.locks, old) {
 		return l.lost()
 	}
-	// All of them, since the others get older meanwhile.
+	// Extend all of them, because the others age during the request.
 	err := l.each(func(lock *Lock) error {
 		if lock.renews() {
 			return nil
 		}
 		err := l.m.ExtendLock(ctx, lock, ttl)
-		if errors.Is(err, ErrIndeterminate) { // which is not so of what is left of the lock
+		if errors.Is(err, ErrIndeterminate) { // not wrapped: the locks are released next, so the outcome is known
 			return fmt.Errorf("extending %q in the end: %v", lock.Key, err)
 		}
 		return err
@@ -214,7 +206,7 @@ func (l *MultiLock) lost() error {
 	return nil
 }
 
-// giveBack releases what was taken before err.
+// giveBack releases the locks of an acquisition that failed with err.
 func (l *MultiLock) giveBack(ctx context.Context, err error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), withdrawTimeout)
 	defer cancel()
@@ -222,7 +214,7 @@ func (l *MultiLock) giveBack(ctx context.Context, err error) error {
 		if err := l.m.ReleaseLock(ctx, lock); !errors.Is(err, ErrLost) {
 			return err
 		}
-		return nil // nothing is left of it
+		return nil // a lost lock needs no release
 	})
 	if left != nil {
 		return fmt.Errorf("%w; %w: giving back: %w", err, ErrIndeterminate, left)
@@ -230,8 +222,7 @@ func (l *MultiLock) giveBack(ctx context.Context, err error) error {
 	return err
 }
 
-// each calls f for all locks side by side, and joins its errors in the order of
-// the keys.
+// each calls f for all locks concurrently, and joins the errors in key order.
 func (l *MultiLock) each(f func(*Lock) error) error {
 	errs := make([]error, len(l.locks))
 	var wg sync.WaitGroup
@@ -248,7 +239,7 @@ func (l *MultiLock) each(f func(*Lock) error) error {
 	return errors.Join(errs...)
 }
 
-// Keys lists the keys, in the order of their bytes, each once.
+// Keys returns the distinct keys in byte order.
 func (l *MultiLock) Keys() []string {
 	keys := make([]string, len(l.locks))
 	for i, lock := range l.locks {
@@ -257,8 +248,8 @@ func (l *MultiLock) Keys() []string {
 	return keys
 }
 
-// Token is the fencing token of one of the keys, or 0 if it has no such key. The
-// tokens of different keys have nothing to do with each other.
+// Token returns the fencing token of a key, or 0 if the key is not part of l. Tokens
+// of different keys are not comparable.
 func (l *MultiLock) Token(key string) int64 {
 	for _, lock := range l.locks {
 		if lock.Key == key {
@@ -268,8 +259,7 @@ func (l *MultiLock) Token(key string) int64 {
 	return 0
 }
 
-// Deadline is the earliest of its locks' deadlines, see [Lock.Deadline]: the local
-// time until which all of them are surely ours.
+// Deadline returns the earliest [Lock.Deadline] of the locks.
 func (l *MultiLock) Deadline() time.Time {
 	var first time.Time
 	for i, lock := range l.locks {
@@ -280,9 +270,8 @@ func (l *MultiLock) Deadline() time.Time {
 	return first
 }
 
-// Done returns a channel that is closed when the lock is no longer held: when
-// Release is called, when the manager is closed, and when one of the locks is
-// lost. It never waits for the store; see [Lock.Done] for what is not guaranteed.
+// Done returns a channel that is closed when Release is called, the manager is
+// closed, or any of the locks is lost. See [Lock.Done] for its limits.
 func (l *MultiLock) Done() <-chan struct{} {
 	if l.done == nil {
 		return closedChan
@@ -291,20 +280,19 @@ func (l *MultiLock) Done() <-chan struct{} {
 	return l.done
 }
 
-// check ends the locks whose time is up, though timers may be late.
+// check ends the locks whose deadline has passed, even if their timers are late.
 func (l *MultiLock) check() {
 	for _, lock := range l.locks {
 		lock.check()
 	}
 }
 
-// Err returns nil while all of the locks are held. After that it matches
-// [ErrReleased], or [ErrLost] with the [*LostError] of the key that was lost, for
-// good.
+// Err returns nil while all the locks are held. After that it always returns the same
+// error: [ErrReleased], or the [*LostError] of a lost key, which matches [ErrLost].
 func (l *MultiLock) Err() error { return l.over(nil) }
 
-// over finds out why the lock is no longer held. If it is, ending is the reason
-// from now on.
+// over returns why l is no longer held. If it is still held, ending becomes the
+// reason; a nil ending changes nothing.
 func (l *MultiLock) over(ending error) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -320,10 +308,10 @@ func (l *MultiLock) over(ending error) error {
 	return l.err
 }
 
-// Context returns a context that ends with the parent or with the lock, whichever
-// is first. Its [context.Cause] is the loss, matching [ErrLost] and a [*LostError]
-// with the key; after a release it is [context.Canceled]. [LockFromContext] finds
-// no lock in it, because a token counts for one key only.
+// Context returns a context that is canceled when parent is, or when l is no longer
+// held. After a loss, its [context.Cause] is the key's [*LostError]; after a release,
+// it is [context.Canceled]. [LockFromContext] returns nil for it; use
+// [MultiLock.Token] for the tokens.
 func (l *MultiLock) Context(parent context.Context) context.Context {
 	if l.done == nil {
 		ctx, cancel := context.WithCancel(parent)
@@ -362,10 +350,9 @@ func (c *multiContext) Value(key any) any {
 	return c.Context.Value(key)
 }
 
-// Extend renews all of the locks: each then runs for at least ttl from now, as
-// [Lock.Extend] says. The errors are joined: if one matches [ErrLost], the whole
-// is lost; after any other some locks may have been renewed and others not, and
-// [MultiLock.Deadline] is still right.
+// Extend calls [Lock.Extend] for each lock and joins the errors. If one matches
+// [ErrLost], the MultiLock is lost. After any other error, only some locks may have
+// been extended, and [MultiLock.Deadline] remains correct.
 func (l *MultiLock) Extend(ctx context.Context, ttl time.Duration) error {
 	if l == nil || l.done == nil {
 		return invalidf("lock is nil or was not acquired")
@@ -376,13 +363,12 @@ func (l *MultiLock) Extend(ctx context.Context, ttl time.Duration) error {
 	return l.each(func(lock *Lock) error { return l.m.ExtendLock(ctx, lock, ttl) })
 }
 
-// Release gives all of the locks up, whatever becomes of each, and joins the
-// errors: see [Lock.Release] for what they match. If one of the locks was lost
-// before, the error matches [ErrLost], and the others have been released.
-// Another Release repeats the first answer of each lock, and asks the store again
-// for those that had none. A context made by [MultiLock.Context], which ends as
-// Release begins, or has ended with a loss, bounds the call by its deadline only,
-// and by 5s.
+// Release calls [Lock.Release] for each lock, even if some fail, and joins the errors.
+// If a key was lost, the error matches [ErrLost] and the other keys are still
+// released. A second call retries only the releases that the store did not confirm.
+//
+// If ctx comes from [MultiLock.Context], Release ignores the cancellation that a
+// release or a loss causes, and runs until ctx's deadline, for at most 5s.
 func (l *MultiLock) Release(ctx context.Context) error {
 	if l == nil || l.done == nil {
 		return invalidf("lock is nil or was not acquired")
@@ -399,8 +385,8 @@ func (l *MultiLock) Release(ctx context.Context) error {
 	return l.each(func(lock *Lock) error { return l.m.ReleaseLock(ctx, lock) })
 }
 
-// endsContext says whether ctx ends, or has ended, for no other reason than that
-// one of the locks does: then it says nothing about the release of the others.
+// endsContext reports whether ctx derives from one of the locks, and is live or was
+// canceled by a loss. Its cancellation must then not abort the releases.
 func (l *MultiLock) endsContext(ctx context.Context) bool {
 	if !slices.ContainsFunc(l.locks, func(lock *Lock) bool { return lock.ownContext(ctx) }) {
 		return false

@@ -10,45 +10,43 @@ import (
 // EventKind is the kind of an [Event].
 type EventKind uint8
 
-// What observers are told. For every lock there is one EventAcquired, and then
-// one EventReleased or one EventLost: a downgrade ends one lock, and is the
-// acquisition of another. For every EventWaiting, one
-// EventWaitEnded.
+// The kinds of events. Every lock has one EventAcquired and one EventReleased or
+// EventLost. A downgrade ends one lock and acquires another. Every EventWaiting is
+// followed by one EventWaitEnded.
 const (
-	// EventAcquired: a lock was granted. Duration is the time since the call
-	// began; Waited says whether it had to queue.
+	// EventAcquired reports a new lock. Duration is how long the call took, and
+	// Waited is set if it had to queue.
 	EventAcquired EventKind = iota + 1
-	// EventAcquireFailed: an acquisition ended without a lock. Err says why
-	// (see [ErrHeld], [context.Canceled] and the others); Duration is the time
-	// since the call began.
+	// EventAcquireFailed reports a failed acquisition. Err is the reason, such as
+	// [ErrHeld] or [context.Canceled]. Duration is how long the call took.
 	EventAcquireFailed
-	// EventWaiting: a caller began to wait in a queue.
+	// EventWaiting reports that a caller joined a key's queue.
 	EventWaiting
-	// EventWaitEnded: a caller's wait ended, with or without a lock. Duration
-	// is how long it waited.
+	// EventWaitEnded reports that a caller left the queue, with or without a
+	// lock. Duration is how long it waited.
 	EventWaitEnded
-	// EventReleased: a held lock was released. Duration is how long it was
-	// held; Err is what Release returned.
+	// EventReleased reports a release. Duration is how long the lock was held,
+	// and Err is the result of the release.
 	EventReleased
-	// EventExtended: a held lock was renewed, by the keeper or by Extend.
-	// Margin is how far its old deadline still was.
+	// EventExtended reports an automatic renewal or a successful Extend. Margin
+	// is the time that was left until the previous deadline.
 	EventExtended
-	// EventExtendFailed: a renewal failed, but the lock is still held. Margin
-	// is how far its deadline is.
+	// EventExtendFailed reports a failed renewal of a lock that is still held.
+	// Margin is the time left until its deadline.
 	EventExtendFailed
-	// EventLost: a held lock was lost. Reason says why; Duration is how long
-	// it was held.
+	// EventLost reports a lost lock. Reason is the cause, and Duration is how
+	// long the lock was held.
 	EventLost
-	// EventStoreError: a call to the store failed, and may be repeated. Op
-	// says which call.
+	// EventStoreError reports a failed request to the store, which the manager
+	// may retry. Op names the request.
 	EventStoreError
-	// EventForced: somebody's lock was removed by ForceRelease. Token is the
-	// removed one's token, Value its value.
+	// EventForced reports that [Manager.ForceRelease] removed a lock. Token and
+	// Value identify that lock.
 	EventForced
 )
 
-// Event is what an [Observer] is told. Fields that a kind does not use are
-// zero.
+// Event describes something that a [Manager] did. Fields that do not apply to its
+// Kind are zero.
 type Event struct {
 	Kind    EventKind
 	Backend string
@@ -68,21 +66,24 @@ type Event struct {
 	Err      error
 }
 
-// Observer is told of everything that a [Manager] does: for metrics, traces
-// and logs.
+// Observer receives the events of a [Manager], for metrics, traces and logs. Set it
+// in LockConfig.Observer.
 //
-// Observe is called from many goroutines at once. Events of calls (acquire,
-// release, force) come from the goroutine of the caller; renewals and losses
-// come one after another from a goroutine of their own, which may report an
-// event some time after it happened. An Observe that
-// blocks holds up that caller or the later background events, which pile up in
-// memory, but no renewal and no loss signal. A panic in Observe is swallowed.
-// Observe may use the manager and its locks, but must not close it.
+// Observe must be safe for concurrent use. Acquisitions, releases and forced
+// releases are reported in the caller's goroutine. Renewals and losses are
+// reported in order by a background goroutine, possibly some time after they
+// happened.
+//
+// A slow Observe delays the caller or the later background events, which queue in
+// memory. It never delays a renewal or [Lock.Done]. The manager recovers and
+// ignores a panic in Observe. Observe may use the manager and its locks, but must
+// not call [Manager.Close].
 type Observer interface {
 	Observe(Event)
 }
 
-// Observers joins several observers into one. Nil ones are left out.
+// Observers returns an observer that passes each event to all the given ones, in
+// order. It skips nil observers.
 func Observers(list ...Observer) Observer {
 	var all observers
 	for _, o := range list {

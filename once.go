@@ -9,41 +9,35 @@ import (
 	"time"
 )
 
-// Once runs the ticks of a job on one node each, though every node has a
-// scheduler that would run them. A lock alone does not do that: it keeps runs
-// from overlapping, but a fast node may be done, and the lock free again, before
-// a node with a slower clock comes to the same tick. So a tick is held for some
-// time at least, the minimum hold, however short the run was.
+// Once runs each tick of a scheduled job on one node, when every node has its own
+// scheduler. A plain lock is not enough: a fast node can finish and release it
+// before a node with a slower clock reaches the same tick. Once therefore keeps
+// each tick locked for a minimum hold, however short the run is.
 //
-// What is guaranteed: within the minimum hold, counted from the start of the
-// run, and for as long as the run lasts, no other node runs the same tick. It
-// rests on what the lock rests on: see docs/GUARANTEES.md.
+// No other node runs a tick while it is running, or within the minimum hold after
+// the run began. The assumptions are those of any lock; see docs/GUARANTEES.md.
 //
-// A node that cannot reach the store stops trying after two thirds of the minimum hold
-// (at least 500ms) and skips the tick, with an error that matches
-// [context.DeadlineExceeded]. A later claim could find the tick free again.
+// A node that cannot reach the store skips the tick after two thirds of the minimum
+// hold (at least 500ms), with an error that matches [context.DeadlineExceeded]. A
+// later claim could find the tick free again.
 //
-// What is not guaranteed:
+// The limits are:
 //
-//   - That a tick is run exactly once. A node that comes to it after the hold
-//     runs it again: make the hold longer than three times the sum of the clock skew
-//     and the longest delay of a scheduler. And if the node dies in the run, nobody
-//     repeats it, unless a node asks for that tick after the hold and what was
-//     left of the lease: that is one minimum hold, and a tenth, after the last
-//     renewal.
-//   - That a tick is run at all. The nodes that come first can hinder each other:
-//     one whose request gets no answer before its context ends gives the tick back,
-//     when the others have been refused; and on a Redis quorum several that come
-//     in the same instant may all be refused.
-//   - That a run that failed is repeated: it counts as a run.
-//   - That runs of different ticks do not overlap, nor that their fencing tokens
-//     are ordered. Take a lock in the run if that matters.
-//   - On a store whose leases belong to a session (etcd, ZooKeeper, Consul,
-//     PostgreSQL advisory locks; Properties.SessionLeases), that the tick stays
-//     held after the process that ran it has ended: call Wait before it does.
-//     On other stores the hold outlasts the process, and Manager.Close, too.
+//   - A node that reaches a tick after the minimum hold runs it again. Make the hold
+//     more than three times the sum of the clock skew and the longest scheduler delay.
+//   - A run is not repeated if it fails or its node dies. A dead node's tick becomes
+//     free when its lease expires, slightly more than one minimum hold after the
+//     last renewal.
+//   - A tick may not run at all. A node whose claim times out withdraws it, possibly
+//     after the others were refused. On a Redis quorum, simultaneous claims can all
+//     be refused.
+//   - Runs of different ticks can overlap, and their fencing tokens are unordered.
+//     Take a lock inside the run if that matters.
+//   - On stores with SessionLeases in their Properties (etcd, ZooKeeper, Consul and
+//     PostgreSQL advisory locks), the hold ends with the process. Call Wait before
+//     it exits. On other stores the hold outlasts the process and [Manager.Close].
 //
-// It is safe for concurrent use.
+// A Once is safe for concurrent use.
 type Once struct {
 	m       LockManager
 	job     string
@@ -51,18 +45,18 @@ type Once struct {
 	ttl     time.Duration
 
 	mu    sync.Mutex
-	holds int           // claims that are not over
+	holds int           // claims whose run or minimum hold continues
 	idle  chan struct{} // closed when holds falls to 0; nil if nobody waits
 }
 
-// onceSeparator stands between the job and the tick in the key of a lock. A tick
-// must not contain it, so that no two pairs meet.
+// onceSeparator separates the job from the tick in a key. A tick must not contain
+// it, so that different pairs have different keys.
 const onceSeparator = "@"
 
-// NewOnce returns the guard of a job. All nodes must use the same name and the
-// same minimum hold, which must be between [MinTTL] and half of [MaxTTL]. The
-// manager must renew its locks, and must not bound how long they are held to less
-// than the minimum hold.
+// NewOnce returns the Once of a job. All nodes must use the same job name and
+// minimum hold, which must be between [MinTTL] and half of [MaxTTL]. The manager
+// must renew its locks, and its MaxHold must not be below the minimum hold. An
+// invalid argument gives an error that matches [ErrInvalid].
 func NewOnce(m LockManager, job string, minHold time.Duration) (*Once, error) {
 	if m == nil {
 		return nil, invalidf("manager is nil")
@@ -81,8 +75,8 @@ func NewOnce(m LockManager, job string, minHold time.Duration) (*Once, error) {
 			return nil, err
 		}
 	}
-	// More than the minimum hold, for the drift margin and for a timer that is
-	// late: the hold then needs no renewal.
+	// The TTL exceeds the minimum hold by more than the drift margin and a late timer,
+	// so the hold needs no renewal.
 	return &Once{m: m, job: job, minHold: minHold, ttl: minHold + minHold/20 + 20*time.Millisecond}, nil
 }
 
@@ -93,23 +87,22 @@ func (c *LockConfig) checkOnce(minHold time.Duration) error {
 	return c.checkAutoRenew("Once")
 }
 
-// TickAt names the tick of a point in time: that for which the run was
-// planned, not that at which it began, which differs from node to node.
+// TickAt returns the name of the tick at a time. Pass the scheduled time, not the
+// actual start, which differs between nodes.
 func TickAt(planned time.Time) string { return planned.UTC().Format(time.RFC3339Nano) }
 
-// Do runs fn for a tick if no other node has run it, or does so, within the
-// minimum hold. Otherwise the error matches [ErrHeld], and fn is not called. It
-// returns when fn has returned; the tick stays held in the background.
+// Do claims a tick and calls fn. If the tick is running or within its minimum hold,
+// fn is not called and the error matches [ErrHeld]. Do returns when fn does; the
+// rest of the hold passes in the background.
 //
-// A tick is any text without "@", such as that of [TickAt]. An empty one is for
-// schedulers that cannot tell ticks apart: the minimum hold must then be
-// shorter than the time between two runs.
+// A tick is any string without "@", such as the result of [TickAt]. If the scheduler
+// cannot name its ticks, pass "" and make the minimum hold shorter than the interval
+// between runs.
 //
-// The context passed to fn is derived from ctx and ends when the lock is lost,
-// because another node may then run the tick; the error matches [ErrLost] in
-// that case, whatever fn returned. Otherwise it is that of fn, joined with that
-// of the release if the run lasted longer than the minimum hold. A panic in fn
-// goes on, and counts as a run.
+// The context passed to fn is derived from ctx and is canceled if the lock is lost.
+// The error then matches [ErrLost], whatever fn returned. Otherwise Do returns fn's
+// error, joined with that of the release if the run outlasted the minimum hold. A
+// panic in fn continues, and counts as a run.
 func (o *Once) Do(ctx context.Context, tick string, fn func(ctx context.Context) error) (err error) {
 	if fn == nil {
 		return invalidf("function is nil")
@@ -119,7 +112,7 @@ func (o *Once) Do(ctx context.Context, tick string, fn func(ctx context.Context)
 		return err
 	}
 	defer func() {
-		// This runs, too, when fn panics.
+		// This also runs if fn panics.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
 		defer cancel()
 		err = errors.Join(err, c.End(ctx))
@@ -127,7 +120,7 @@ func (o *Once) Do(ctx context.Context, tick string, fn func(ctx context.Context)
 	return fn(c.lock.Context(ctx))
 }
 
-// Claim is a tick that this node runs. It is safe for concurrent use.
+// Claim is this node's right to run one tick. It is safe for concurrent use.
 type Claim struct {
 	o     *Once
 	lock  *Lock
@@ -137,8 +130,8 @@ type Claim struct {
 	ended bool
 }
 
-// Claim is Do for those who cannot pass the run as a function: it claims the
-// tick, and End must be called when the run is over.
+// Claim is like [Once.Do] for a run that cannot be passed as a function. The caller
+// must call [Claim.End] when the run is over.
 func (o *Once) Claim(ctx context.Context, tick string) (*Claim, error) {
 	if ctx == nil {
 		return nil, invalidf("context is nil")
@@ -150,7 +143,7 @@ func (o *Once) Claim(ctx context.Context, tick string) (*Claim, error) {
 	tryCtx, cancel := context.WithTimeoutCause(ctx, window, errClaimLate)
 	defer cancel()
 	cutoff := time.Now().Add(window)
-	// Whoever runs a tick does not run it again within the run.
+	// Clear the owner: re-entry would let a run claim its own tick again.
 	lock, err := o.m.TryLock(WithOwner(tryCtx, ""), o.job+onceSeparator+tick, o.ttl)
 	if err != nil {
 		return nil, err
@@ -177,27 +170,27 @@ func (o *Once) beginRun(lock *Lock, cutoff time.Time) error {
 	if lock.AcquiredAt.After(cutoff) { // the process was paused, and the timer is late
 		return fmt.Errorf("%w: %w", context.DeadlineExceeded, errClaimLate)
 	}
-	if lock.g != nil { // of another manager than the one that was checked
+	if lock.g != nil { // NewOnce cannot see a wrapped manager's settings
 		if err := lock.g.m.cfg.checkOnce(o.minHold); err != nil {
 			return err
 		}
 	}
 	lock.keep()
 	if err := lock.Err(); err != nil {
-		return err // the manager may have closed before, and the tick may be free
+		return err // Close may have released the tick before it was marked as kept
 	}
 	return lock.enterSection()
 }
 
-// Lock returns the lock behind the claim, to watch it: its Context ends when the
-// tick is lost. Releasing it would end the minimum hold.
+// Lock returns the claim's lock, whose Context is canceled if the tick is lost. Do
+// not release it: that would end the minimum hold.
 func (c *Claim) Lock() *Lock { return c.lock }
 
-// End says that the run is over. If the minimum hold is over, too, it releases
-// the tick and returns the error of that; otherwise it returns at once, unless the
-// claim was answered so slowly that the tick has to be renewed first, and the
-// tick is released in the background. If the tick was lost during the run, the
-// error matches [ErrLost]. A second call does nothing and returns nil.
+// End marks the run as finished. If the minimum hold has passed, End releases the
+// tick and returns the result. Otherwise the tick is released later in the
+// background; End contacts the store only if the lease is too short to cover the
+// hold. If the tick was lost during the run, the error matches [ErrLost]. Later
+// calls do nothing and return nil.
 func (c *Claim) End(ctx context.Context) error {
 	if ctx == nil {
 		return invalidf("context is nil")
@@ -216,8 +209,8 @@ func (c *Claim) End(ctx context.Context) error {
 		return c.o.m.ReleaseLock(ctx, c.lock)
 	}
 	if !c.lock.ofSession() && c.lock.Deadline().Before(c.until) {
-		// The claim was answered slowly, and the hold is to outlast a process that ends
-		// now. If this fails, the lock is renewed for as long as the process lives.
+		// A slow response used up part of the lease, and the process may exit next.
+		// If the extension fails, automatic renewal continues while the process lives.
 		_ = c.o.m.ExtendLock(ctx, c.lock, c.o.ttl)
 	}
 	c.lock.finalize(c.until)
@@ -225,12 +218,12 @@ func (c *Claim) End(ctx context.Context) error {
 		defer c.o.over()
 		ctx, cancel := context.WithTimeout(context.Background(), releaseTimeout)
 		defer cancel()
-		_ = c.o.m.ReleaseLock(ctx, c.lock) // it ends with its TTL at the latest
+		_ = c.o.m.ReleaseLock(ctx, c.lock) // if this fails, the lease expires
 	})
 	return nil
 }
 
-// over counts a claim as over.
+// over records that a claim's hold has ended.
 func (o *Once) over() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -240,8 +233,8 @@ func (o *Once) over() {
 	}
 }
 
-// Wait waits until no run is under way and no tick is held any more, or until
-// ctx ends, whose error it then returns.
+// Wait blocks until all runs and minimum holds of this Once have ended. If ctx ends
+// first, it returns the context's error.
 func (o *Once) Wait(ctx context.Context) error {
 	if ctx == nil {
 		return invalidf("context is nil")

@@ -10,42 +10,42 @@ import (
 
 type ownerKey struct{}
 
-// WithOwner returns a context that carries an owner for re-entry: an
-// acquisition of a key that the same manager already holds for the same owner
-// succeeds at once, with the same Value and Token and a handle of its own; the
-// key is freed when the last handle is released. An owner that holds a key
-// exclusively and asks for it shared gets a further handle of its exclusive
-// lock; the other way round it gets an [*UpgradeError] at once.
+// WithOwner returns a context that carries an owner: an identity that makes locks
+// re-entrant and lets the store detect deadlocks. An empty id means no owner,
+// which is the default. Without an owner, a goroutine that locks a key twice waits
+// for itself until its context ends.
 //
-// The id is compared within one manager only. It proves nothing to the store,
-// where every acquisition has a unique value: two managers with the same
-// owner id exclude each other like any others. An empty id means no owner,
-// which is the default: then every acquisition stands for itself, and a
-// goroutine that locks the same key twice waits for itself until its context
-// ends.
+// If the manager already holds a key for the same owner, acquiring it again
+// returns a nested [Lock] at once, with the same Value and Token. The key is freed
+// when all these locks have been released. A shared request under an exclusive
+// lock gets a nested exclusive lock. An exclusive request under a shared lock
+// fails with an [*UpgradeError].
 //
-// Owners that wait for each other's keys in a circle would do so until a context
-// ends. Stores that detect this (Deadlocks in [Manager.Properties]) refuse the
-// one that came last with [ErrDeadlock], for all managers of the store. They take
-// an owner for one line of work that does nothing else while it waits. Where
-// several goroutines work under one id, one may be about to release what another's
-// wait seems to hang on, and is refused all the same; give each an id of its own.
-// The same can happen while something that was released or given up is still in the
-// store, because the answer was lost ([ErrIndeterminate]).
-// Acquisitions without an owner, and keys with more than one holder (semaphores),
-// are never part of a circle, so that one which leads through them is not found.
+// An id is local to one manager. Two managers exclude each other even if they use
+// the same id.
+//
+// Stores with Deadlocks in their [Manager.Properties] detect wait-for cycles
+// between owners, across all managers, and fail the newest request in the cycle
+// with [ErrDeadlock]. They miss cycles that pass through a semaphore or an
+// acquisition without an owner.
+//
+// Detection assumes that an owner releases nothing while it waits. Give each
+// independent goroutine its own id, or the store may report a cycle that was about
+// to resolve. It may also report one while a lock whose release failed with
+// [ErrIndeterminate] remains in the store.
 func WithOwner(ctx context.Context, id string) context.Context {
 	return context.WithValue(ctx, ownerKey{}, id)
 }
 
-// OwnerFromContext returns the owner that [WithOwner] put into the context, or "".
-// A wrapper that several parties share needs it to keep their owners apart.
+// OwnerFromContext returns the id that [WithOwner] set, or "". A wrapper that
+// serves several clients can use it to keep their owners apart.
 func OwnerFromContext(ctx context.Context) string {
 	id, _ := ctx.Value(ownerKey{}).(string)
 	return id
 }
 
-// party names an owner of this manager to the store, if that looks for deadlocks.
+// party returns the name under which the store knows an owner of this manager, or ""
+// if the store does not detect deadlocks.
 func (m *Manager) party(owner string) string {
 	if owner == "" || !m.props.Deadlocks {
 		return ""
@@ -54,8 +54,7 @@ func (m *Manager) party(owner string) string {
 	return hex.EncodeToString(sum[:16])
 }
 
-// newValue returns a value that no other acquisition has: the label for
-// people, and at least 128 random bits.
+// newValue returns a unique lock value: the label and at least 128 random bits.
 func newValue(label string) string {
 	return label + "/" + rand.Text()
 }

@@ -7,36 +7,29 @@ import (
 	"time"
 )
 
-// Semaphore is a number of permits that any number of processes share. A permit
-// is a [Lock] with everything that belongs to it: a fencing token that is larger
-// than that of every permit granted before, a time to live, renewal, a loss
-// signal. The permit of a holder that has died is free again after its TTL at
-// the latest. A Semaphore keeps no state of its own, needs no closing, and is
-// safe for concurrent use.
+// Semaphore is a fixed number of permits shared between processes. A permit is an
+// ordinary [Lock], with its own lease and a larger token than all earlier permits.
+// A dead holder's permit becomes free within one TTL. A Semaphore has no state,
+// needs no closing, and is safe for concurrent use.
 //
-// All who use a semaphore at the same time must name the same capacity: whoever
-// comes with another one gets a [*LimitError] with both numbers. See
-// [Semaphore.Resize] for how a capacity changes.
+// Concurrent users must pass the same capacity, or they get a [*LimitError];
+// [Semaphore.Resize] changes it. The name is the permits' key, and a plain lock on
+// that key counts as capacity 1. On stores with FairQueue in their Properties,
+// permits are granted in order of arrival.
 //
-// Permits are granted in the order in which the store saw the requests, where its
-// Properties say FairQueue. The name is the key of the permits: a plain lock on
-// the same key is a semaphore of capacity 1 and disagrees with any other.
-//
-// With a [WithOwner] context, an owner that has a permit gets a further handle of
-// that permit, not a second permit. Acquisitions without an owner each take one.
-// There are no weights: a queue of weights starves those who want many or holds
-// up those who want few, and a caller that takes several permits one after
-// another can wait for ever for another caller that does the same.
+// Each acquisition takes one permit, except that an owner (see [WithOwner]) that
+// already holds one gets a nested lock on the same permit. There are no weighted
+// permits. Callers that each take several permits in turn can deadlock.
 type Semaphore struct {
 	m        OptionsManager
 	name     string
 	capacity int
 }
 
-// NewDistributedSemaphore returns the semaphore of this name, which is a key,
-// with a capacity from 1 to 2^30. It asks nothing of the store. A store without
-// permits is refused, whatever the capacity, with an error that matches
-// [errors.ErrUnsupported]; a wrong argument with one that matches [ErrInvalid].
+// NewDistributedSemaphore returns the semaphore with this name and a capacity from 1
+// to 2^30. It does not contact the store. The error matches [errors.ErrUnsupported]
+// if the store has no semaphores, even for capacity 1, and [ErrInvalid] for an
+// invalid argument.
 func NewDistributedSemaphore(m OptionsManager, name string, capacity int) (*Semaphore, error) {
 	if m == nil {
 		return nil, invalidf("manager is nil")
@@ -53,54 +46,48 @@ func NewDistributedSemaphore(m OptionsManager, name string, capacity int) (*Sema
 	return &Semaphore{m: m, name: name, capacity: capacity}, nil
 }
 
-// Name is the name of the semaphore, and the key of its permits.
+// Name returns the semaphore's name, which is the key of its permits.
 func (s *Semaphore) Name() string { return s.name }
 
-// Capacity is the number of permits that this Semaphore asks for.
+// Capacity returns the capacity that s was created with.
 func (s *Semaphore) Capacity() int { return s.capacity }
 
-// Acquire takes a permit for at least ttl, waiting in the queue until the context
-// ends. It is [Manager.AcquireLock] for permits, with the same errors; if others
-// use the semaphore with another capacity, the error is a [*LimitError].
+// Acquire acquires a permit, waiting until ctx ends. The TTL and the errors are those
+// of [Manager.AcquireLock]. If the semaphore is in use with another capacity, the
+// error is a [*LimitError].
 func (s *Semaphore) Acquire(ctx context.Context, ttl time.Duration) (*Lock, error) {
 	return s.m.Acquire(ctx, s.name, ttl, &AcquireOptions{Limit: s.capacity})
 }
 
-// TryAcquire is Acquire without the wait: if no permit is free, or if others wait
-// for one, the error matches [ErrHeld].
+// TryAcquire is like Acquire but does not wait. If no permit is free or others are
+// waiting, the error matches [ErrHeld].
 func (s *Semaphore) TryAcquire(ctx context.Context, ttl time.Duration) (*Lock, error) {
 	return s.m.Acquire(ctx, s.name, ttl, &AcquireOptions{Limit: s.capacity, NoWait: true})
 }
 
-// How often Resize looks whether the others have gone.
+// Resize polls at intervals between these while another capacity is in use.
 const (
 	firstResizePause   = 10 * time.Millisecond
 	longestResizePause = time.Second
 )
 
-// Resize puts the capacity of s in force in place of another one. It is an Acquire
-// that does not fail because others use the semaphore with another capacity. As long as
-// the permit that it returns is held, or any after it, those who come with the other
-// capacity get a [*LimitError]. So a change is rolled out by processes with the new
-// capacity that begin with Resize, while those with the old one finish.
+// Resize is like Acquire, but replaces the capacity in use with that of s. From then
+// on, as long as the semaphore is in use, new callers with the old capacity get a
+// [*LimitError]. To roll out a change, have the new processes start with Resize
+// while the old ones finish.
 //
-// Where the store can change a capacity in use (Resize in its Properties), that comes
-// first, and then Resize waits in the queue as everybody does. Those who hold or wait at
-// that moment go on undisturbed, under the new capacity. If it is higher, those who wait
-// are let in as far as there is room. If it is lower, all who are inside stay, and nobody
-// enters before enough have left. If several resize, the last one has it. If ctx ends, the
-// former capacity does not come back.
+// On stores with Resize in their Properties, the capacity changes at once and the
+// call then waits in the queue. Current holders and waiters are kept. A higher
+// capacity admits waiters immediately; a lower one admits nobody until enough holders
+// have left. The last of several resizes wins. The change stays even if ctx ends.
 //
-// Elsewhere, and always if one of the two capacities is 1, which is that of a lock, whose
-// holder counts on being alone, Resize waits until nobody holds or waits with the other
-// one. Then it stands in no queue, looks again once a second, and can wait for ever if the
-// others always have somebody inside. When ctx ends first, the error matches its error,
-// and is a [*LimitError] with the capacity in force if that was the obstacle.
+// On other stores, and whenever either capacity is 1, Resize polls about once a
+// second until the semaphore is idle. It has no place in the queue, so a busy
+// semaphore can starve it. If ctx ends first, the error matches the context's error
+// and wraps a [*LimitError] with the capacity in use.
 //
-// An owner (see [WithOwner]) that itself holds a permit of the other capacity waits in
-// vain.
-//
-// To have fewer permits for a while, acquire some of them and keep them.
+// An owner (see [WithOwner]) that holds a permit with the old capacity waits for
+// itself. To reduce the capacity temporarily, acquire permits and keep them.
 func (s *Semaphore) Resize(ctx context.Context, ttl time.Duration) (*Lock, error) {
 	var mismatch error
 	for pause := firstResizePause; ; pause = min(2*pause, longestResizePause) {
@@ -121,17 +108,15 @@ func (s *Semaphore) Resize(ctx context.Context, ttl time.Duration) (*Lock, error
 
 // SemaphoreUsage is a snapshot of a semaphore.
 type SemaphoreUsage struct {
-	// Capacity is the one in force; that of the [Semaphore] if nobody holds a
-	// permit or waits for one.
+	// Capacity is the capacity in use, or that of the [Semaphore] if it is idle.
 	Capacity int
-	// Held is how many permits are held, Waiting how many callers wait for one.
+	// Held is the number of held permits, and Waiting the number of waiters.
 	Held, Waiting int
 }
 
-// Usage counts the permits that are held and the callers that wait, in the whole
-// of the store. The answer may be old by the time it arrives; do not decide by it
-// whether to act. A store whose records cannot be read returns an error that
-// matches [errors.ErrUnsupported].
+// Usage counts the semaphore's holders and waiters in all processes. The result can
+// be stale at once, so use it only for monitoring. If the store does not support
+// inspection, the error matches [errors.ErrUnsupported].
 func (s *Semaphore) Usage(ctx context.Context) (SemaphoreUsage, error) {
 	info, err := s.m.GetLock(ctx, s.name)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 
 // Bounds on arguments.
 const (
-	// MaxKeyLen is the greatest length of a key in bytes.
+	// MaxKeyLen is the maximum length of a key in bytes.
 	MaxKeyLen = 512
 	// MinTTL is the shortest time to live. Backends may raise it further.
 	MinTTL = time.Millisecond
@@ -18,14 +18,14 @@ const (
 	MaxTTL = 366 * 24 * time.Hour
 	// maxLimit bounds the permits of a key.
 	maxLimit = 1 << 30
-	// maxLabelLen bounds the label within an owner value.
+	// maxLabelLen bounds the label in a lock value.
 	maxLabelLen = 128
 )
 
 // checkKey reports what is wrong with a key.
 func checkKey(key string) error { return checkKeyAs("key", key) }
 
-// checkKeyAs reports what is wrong with a key that goes by this name.
+// checkKeyAs is checkKey with a name for the key in the error message.
 func checkKeyAs(name, key string) error {
 	switch {
 	case key == "":
@@ -45,7 +45,7 @@ func checkTTL(ttl time.Duration) error {
 	return nil
 }
 
-// checkLabel reports what is wrong with a label; name says whose it is.
+// checkLabel validates a label. The error message calls it name.
 func checkLabel(name, label string) error {
 	if len(label) > maxLabelLen {
 		return invalidf("%s has %d bytes, must have at most %d", name, len(label), maxLabelLen)
@@ -56,7 +56,7 @@ func checkLabel(name, label string) error {
 	return nil
 }
 
-// checkRenewInterval refuses a renewal interval that a TTL does not outlast.
+// checkRenewInterval rejects a renewal interval that would let a lease expire.
 func (c *LockConfig) checkRenewInterval(ttl time.Duration) error {
 	if c.AutoRenew == Off || c.RenewInterval == 0 {
 		return nil

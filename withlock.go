@@ -9,20 +9,19 @@ import (
 // releaseTimeout bounds the release at the end of WithDistributedLock.
 const releaseTimeout = 5 * time.Second
 
-// WithDistributedLock takes the key, calls fn, and releases the lock after fn
-// has returned. The context passed to fn is derived from ctx and ends when the
-// lock is lost; fn should stop then, because somebody else may soon hold the
-// key. [LockFromContext] gets the lock, with its fencing token, out of it.
+// WithDistributedLock acquires the key, calls fn, and releases the lock when fn
+// returns or panics. If the lock cannot be acquired, fn is not called.
 //
-// The error joins that of fn and that of the lock: a loss while fn ran is an
-// error matching [ErrLost] even if fn returned nil, because fn may not have
-// been alone. If the lock could not be taken, fn is not called. If ctx ends
-// while fn runs, the lock is still released. A panic in fn releases the lock
-// and goes on.
+// The context passed to fn is derived from ctx and is canceled if the lock is lost.
+// fn should then stop, because another process may get the key. [LockFromContext]
+// returns the lock, and with it the fencing token.
 //
-// ctx bounds the wait for the lock and the work of fn, but not the release,
-// which takes 5s at most. [Manager.Close] cancels fn's context, and does not
-// release the lock while fn runs.
+// The result joins fn's error with any error from the release. If the lock was lost
+// while fn ran, it matches [ErrLost] even if fn returned nil, because the work may
+// not have been exclusive.
+//
+// ctx limits the wait and fn, but not the release, which has its own timeout of 5s.
+// [Manager.Close] cancels fn's context, and does not release the lock while fn runs.
 func WithDistributedLock(
 	ctx context.Context, m LockManager, key string, ttl time.Duration, fn func(ctx context.Context) error,
 ) (err error) {
@@ -39,7 +38,7 @@ func WithDistributedLock(
 		return err
 	}
 	defer func() {
-		// This runs, too, when fn panics.
+		// This also runs if fn panics.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
 		defer cancel()
 		err = errors.Join(err, m.ReleaseLock(ctx, lock))
