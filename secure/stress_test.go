@@ -21,6 +21,10 @@ import (
 // are taken by force. No limit is passed meanwhile, and nothing is left in the end.
 func TestStress(t *testing.T) {
 	t.Parallel()
+	bubble(t, stress)
+}
+
+func stress(t *testing.T) {
 	const (
 		clients   = 12
 		workers   = 3 // of each client
