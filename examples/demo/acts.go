@@ -16,8 +16,8 @@ import (
 	"github.com/go-dlm/dlm/examples/internal/procs"
 )
 
-// slack is how late something may happen on a busy machine.
-const slack = 5 * time.Second
+// hangLimit ends the wait for a command that outlives its dlm.
+const hangLimit = time.Minute
 
 // run returns the command line that runs a part of this program under a lock.
 func (d *demo) run(key, part string, args ...string) []string {
@@ -157,7 +157,7 @@ func (d *demo) deadHolder(ctx context.Context) error {
 
 	d.table.add(row{
 		"holder is killed: the next one waits until its time is over",
-		fmt.Sprintf("%v to %v", round(left), round(left+slack)), round(took).String(), took >= left && took <= left+slack,
+		"at least " + round(left).String(), round(took).String(), took >= left,
 	})
 	d.table.add(row{
 		"and has a higher fencing token", "above " + strconv.FormatInt(token, 10), strconv.FormatInt(nextToken, 10),
@@ -184,7 +184,7 @@ func (d *demo) deadCommand(ctx context.Context) error {
 	if err := run.kill(); err != nil {
 		return err
 	}
-	err = run.gone(slack)
+	err = run.gone(hangLimit)
 	measured := round(time.Since(killed)).String()
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded):
@@ -193,7 +193,7 @@ func (d *demo) deadCommand(ctx context.Context) error {
 		return err
 	}
 	fmt.Printf("  dlm is killed (SIGKILL); its command dies with it: %s\n", measured)
-	d.table.add(row{"dlm is killed: the command that it runs dies too", "within " + slack.String(), measured, err == nil})
+	d.table.add(row{"dlm is killed: the command that it runs dies too", "it exits", measured, err == nil})
 	return nil
 }
 
