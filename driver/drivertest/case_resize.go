@@ -149,7 +149,7 @@ func higherLimitLetsWaitersIn(e *env) {
 		b.mustRelease(l)
 	}
 
-	// With room foreverybody, the new one enters at once, after those before it.
+	// With a free permit, the resizing caller is granted at once.
 	held := a.grant(permitFor("h", 2))
 	a.mustRelease(a.grant(permitFor("other", 2)))
 	late, err := b.resize(permitFor("now", 3), 2)
