@@ -1,11 +1,9 @@
-// Command leader runs several processes of which one at a time works: the
-// leader. It works for a while and hands over to the next, which goes on at
-// once; a leader that ends does the same. If it is killed instead, the others
-// wait for its lease to run out.
+// Command leader elects one of several processes to do some work. The leader
+// resigns when its work is done, and the next process takes over at once. If the
+// leader is killed, the others wait for its lease to expire.
 //
-// The work is done while a context lasts that ends with the leadership. What it
-// writes carries the term of the leader, a fencing token: a leader that was
-// paused, and has lost the leadership without noticing, is refused.
+// The work's context ends with the leadership. Each write carries the term as a
+// fencing token, so a paused leader that was replaced cannot write.
 package main
 
 import (
@@ -146,30 +144,17 @@ func (c *cluster) node(ctx context.Context, number int) (err error) {
 	if err != nil {
 		return err
 	}
-	rounds := 0
-	var failure error
-	err = election.Run(ctx, &dlm.ElectionCallbacks{
-		OnElected: func(ctx context.Context, term int64) {
-			rounds++
+	for range c.rounds {
+		// Lead resigns when the function returns, and the next process takes over.
+		err := election.Lead(ctx, func(ctx context.Context, term int64) error {
 			fmt.Printf("term %d: %s leads\n", term, name)
-			err := c.work(ctx, records, number, term)
-			if ctx.Err() != nil {
-				return // the leadership is over; Run campaigns again, unless it is to end
-			}
-			// This ends the term, and after the last the election: both hand
-			// over to the next in the queue. They do not wait here, since they
-			// are called by the work that they would wait for.
-			leave := election.StepDown
-			if err != nil || rounds == c.rounds {
-				leave = election.Stop
-			}
-			failure = errors.Join(err, leave(ctx))
-		},
-	})
-	if ctx.Err() != nil {
-		return context.Cause(ctx)
+			return c.work(ctx, records, number, term)
+		})
+		if err != nil {
+			return err // a service would campaign again after dlm.ErrLost
+		}
 	}
-	return errors.Join(failure, err)
+	return nil
 }
 
 // work is what a leader does. It stops when the context ends, which it does if
