@@ -42,7 +42,7 @@ func chaosTime(t *testing.T) time.Duration {
 	return d
 }
 
-// LEAD11: whatever dies, stops or is cut off, terms rise, there are never two leaders whose
+// Whatever dies, stops or is cut off, terms rise, there are never two leaders whose
 // contexts are both alive, and in the end there is one again. With DLM_TEST_CHAOS=3m it takes as long.
 
 func TestRedisSentinel(t *testing.T) {

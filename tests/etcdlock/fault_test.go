@@ -94,7 +94,7 @@ func TestCutOff(t *testing.T) {
 	}
 }
 
-// One lease that ends takes its own locks along, and no others (ETC2, ETC5).
+// One lease that ends takes its own locks along, and no others.
 func TestLeaseIsRevoked(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, single(t))
@@ -153,7 +153,7 @@ func TestKeyIsDeleted(t *testing.T) {
 	r.Release(other)
 }
 
-// A late release leaves a key of the same name that somebody else has made (OWN3).
+// A late release leaves a key of the same name that somebody else has made.
 func TestKeyOfTheSameName(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, single(t))
@@ -192,8 +192,8 @@ func TestKeyOfTheSameName(t *testing.T) {
 	}
 }
 
-// Connections that are cut again and again, and all streams with them, are no loss
-// (LOST12). The watch stands again each time, and the observer is told.
+// Connections that are cut again and again, and all streams with them, are no loss.
+// The watch stands again each time, and the observer is told.
 func TestConnectionsAreCut(t *testing.T) {
 	t.Parallel()
 	const cuts, ttl = 4, 20 * time.Second
@@ -339,7 +339,7 @@ func TestWatchIsSilent(t *testing.T) {
 }
 
 // The waiter's watch breaks, and what happened before it comes back is in no
-// history any more (ETC4).
+// history any more.
 func TestCompactionWhileWaiting(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, ownSingle(t))

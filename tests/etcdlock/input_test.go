@@ -129,7 +129,7 @@ func TestNotEtcd(t *testing.T) {
 	}
 }
 
-// What is not of a lock is never overwritten or deleted (OWN9).
+// What is not of a lock is never overwritten or deleted.
 func TestForeignKeys(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, single(t))
@@ -169,7 +169,7 @@ func TestForeignKeys(t *testing.T) {
 }
 
 // A full database refuses locks, but takes releases, and works again when there
-// is space (REL7).
+// is space.
 func TestNoSpace(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, servers.StartEtcdCluster(t, 1, &servers.EtcdConfig{Args: []string{"--quota-backend-bytes", "1048576"}}))

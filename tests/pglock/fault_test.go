@@ -645,7 +645,7 @@ func TestRowOutlastsRenewals(t *testing.T) {
 }
 
 // A clock that is set back does not make a lock last for longer than its TTL, nor
-// a token repeat (FEN5): here the row is made to look as if it had been.
+// a token repeat: here the row is made to look as if it had been.
 func TestClockSetBack(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, nil)

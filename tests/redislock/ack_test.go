@@ -163,7 +163,7 @@ func grant(t *testing.T, b *redislock.Backend, key string) driver.Lease {
 	return lease
 }
 
-// RED5: without the replicas that were asked for, each call says so and ends in time;
+// Without the replicas that were asked for, each call says so and ends in time;
 // with them, all is well again.
 func TestAcknowledgement(t *testing.T) {
 	t.Parallel()
@@ -231,7 +231,7 @@ func TestAcknowledgement(t *testing.T) {
 	grant(t, with, "k")
 }
 
-// RED5: somebody who waits for a lock goes on waiting while there is no replica.
+// Somebody who waits for a lock goes on waiting while there is no replica.
 func TestAcknowledgementReturns(t *testing.T) {
 	t.Parallel()
 	primary := servers.StartRedis(t, nil)

@@ -116,7 +116,7 @@ func newGatedClusterClient(opts *redis.ClusterOptions) *redis.ClusterClient {
 }
 
 // All of a lock's records must be in one slot, whatever is in its key. Clients
-// that are told to read from replicas must not do so for locks (RED2).
+// that are told to read from replicas must not do so for locks.
 func testKeys(t *testing.T, c *clusterTest) {
 	var replicas []*servers.Redis
 	for _, r := range c.Nodes {

@@ -258,7 +258,7 @@ func TestQuorumMinorityAway(t *testing.T) {
 	}
 }
 
-// QUO2: nodes that are restarted without their data, one after another, are
+// Nodes that are restarted without their data, one after another, are
 // given the lock again, and nobody else gets it meanwhile.
 func TestQuorumRollingRestart(t *testing.T) {
 	t.Parallel()
@@ -345,7 +345,7 @@ func TestQuorumForgetfulNode(t *testing.T) {
 	}
 }
 
-// QUO5: a majority that answers so late that the TTL is over is no success.
+// A majority that answers so late that the TTL is over is no success.
 func TestQuorumTooSlow(t *testing.T) {
 	t.Parallel()
 	q := startNodes(t, 3, nil)
@@ -375,7 +375,7 @@ func TestQuorumTooSlow(t *testing.T) {
 	})
 }
 
-// QUO9: a lock that lies on a majority only is released without complaint.
+// A lock that lies on a majority only is released without complaint.
 func TestQuorumReleasePart(t *testing.T) {
 	t.Parallel()
 	q := startNodes(t, 5, nil)
@@ -398,7 +398,7 @@ func TestQuorumReleasePart(t *testing.T) {
 	q.isFree("k")
 }
 
-// QUO8: a node that cannot be used does not hinder the others, and takes part as
+// A node that cannot be used does not hinder the others, and takes part as
 // soon as it can.
 func TestQuorumOneBadNode(t *testing.T) {
 	t.Parallel()
@@ -765,7 +765,7 @@ func (c forcedOnly) Observe(e dlm.Event) {
 	}
 }
 
-// QUO7: whoever looks, or asks for something else to be removed, while a minority of
+// Whoever looks, or asks for something else to be removed, while a minority of
 // the nodes is away or has come back without its data, takes no lock away. Force
 // needs the right token, and tells of it.
 func TestQuorumToolsSpareLocks(t *testing.T) {

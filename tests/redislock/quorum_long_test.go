@@ -53,7 +53,7 @@ func TestQuorumCrowd(t *testing.T) {
 	}
 }
 
-// QUO4: nodes that say nothing, as many as a quorum can do without, hold nobody up.
+// Nodes that say nothing, as many as a quorum can do without, hold nobody up.
 // One more, and each call fails in about the time that a node has.
 func TestQuorumSilentNodes(t *testing.T) {
 	t.Parallel()
@@ -126,7 +126,7 @@ func TestQuorumSilentNodes(t *testing.T) {
 	})
 }
 
-// QUO6: no mixture of waiting, TTL and renewal lets two in at once, or has another
+// No mixture of waiting, TTL and renewal lets two in at once, or has another
 // TTL on the nodes.
 func TestQuorumMixtures(t *testing.T) {
 	t.Parallel()

@@ -56,7 +56,7 @@ var failures = []struct {
 	}},
 }
 
-// RED2: after a failover everybody goes on with the new primary.
+// After a failover everybody goes on with the new primary.
 func TestSentinelFailover(t *testing.T) {
 	t.Parallel()
 	s := servers.StartSentinel(t, nil)
@@ -114,7 +114,7 @@ func TestSentinelFailover(t *testing.T) {
 	}
 }
 
-// RED5: TestFailovers replaces the primary again and again under load, 3 times or as
+// TestFailovers replaces the primary again and again under load, 3 times or as
 // often as DLM_TEST_FAILOVERS says. No lock that a replica has acknowledged may
 // be granted twice, and all are served again.
 func TestFailovers(t *testing.T) {

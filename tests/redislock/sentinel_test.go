@@ -48,7 +48,7 @@ func TestSentinelKeepsLock(t *testing.T) {
 	}
 }
 
-// RED2: a client that is told to use replicas must not take their word for it.
+// A client that is told to use replicas must not take their word for it.
 func TestSentinelReplicaOnly(t *testing.T) {
 	t.Parallel()
 	s := startStableSentinel(t)
@@ -72,7 +72,7 @@ func wantProblem(t testing.TB, err error, want redislock.Problem) {
 	}
 }
 
-// RED2: a replica refuses to say anything, even what it could say without writing: it
+// A replica refuses to say anything, even what it could say without writing: it
 // may know less than its primary.
 func TestDemoted(t *testing.T) {
 	t.Parallel()

@@ -58,7 +58,7 @@ func startOnClock(t *testing.T) (r *rig, set func(offset time.Duration)) {
 	}
 }
 
-// TTL5, SEM6: the server's clock is set while locks are held and waited for.
+// The server's clock is set while locks are held and waited for.
 func TestSingleClockSet(t *testing.T) {
 	t.Parallel()
 	r, set := startOnClock(t)

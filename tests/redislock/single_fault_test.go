@@ -117,7 +117,7 @@ func TestSingleGoesOn(t *testing.T) {
 }
 
 // A release that the server refuses is repeated, and says so when its time is
-// over (REL7).
+// over.
 func TestSingleReleaseRefused(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
@@ -219,7 +219,7 @@ func TestSingleLongPause(t *testing.T) {
 	r.clean()
 }
 
-// RED7: while the subscription is down, waiters look for themselves; when it is
+// While the subscription is down, waiters look for themselves; when it is
 // up again, they are woken at once.
 func TestSingleSubscriptionLost(t *testing.T) {
 	t.Parallel()

@@ -179,7 +179,7 @@ func TestSingleWorldsApart(t *testing.T) {
 	}
 }
 
-// X4: the longest times that are allowed do not overflow, the shortest work.
+// The longest times that are allowed do not overflow, the shortest work.
 func TestSingleExtremeTimes(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)

@@ -34,7 +34,7 @@ func (r *rig) scripts() int64 {
 	return c["evalsha"] + c["eval"]
 }
 
-// RED8: waiters take no connections. (go-redis itself opens more than its pool
+// Waiters take no connections. (go-redis itself opens more than its pool
 // has room for while many connections are being made.)
 func TestSingleManyWaiters(t *testing.T) {
 	t.Parallel()
@@ -81,7 +81,7 @@ func TestSingleManyWaiters(t *testing.T) {
 	r.clean()
 }
 
-// WAIT6: a holder that is cut off holds nobody up for longer than its TTL.
+// A holder that is cut off holds nobody up for longer than its TTL.
 func TestSingleHolderCutOff(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
@@ -111,7 +111,7 @@ func TestSingleHolderCutOff(t *testing.T) {
 	r.clean()
 }
 
-// WAIT10, RES1: a manager has one subscription, whoever waits, and closing it
+// A manager has one subscription, whoever waits, and closing it
 // ends that.
 func TestSingleOneSubscription(t *testing.T) {
 	t.Parallel()
@@ -154,7 +154,7 @@ func TestSingleOneSubscription(t *testing.T) {
 	r.clean()
 }
 
-// X6: a client that is closed ends everything, and says so.
+// A client that is closed ends everything, and says so.
 func TestSingleClientClosed(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)

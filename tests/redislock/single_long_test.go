@@ -16,7 +16,7 @@ import (
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
-// RED9, WAIT2: waiters do not spin, neither while all is well nor while the
+// Waiters do not spin, neither while all is well nor while the
 // server refuses them.
 func TestSingleWaitersAreCalm(t *testing.T) {
 	t.Parallel()
@@ -88,7 +88,7 @@ func TestSingleWaitersAreCalm(t *testing.T) {
 	}
 }
 
-// WAIT12: hundreds of names, several permits each.
+// Hundreds of names, several permits each.
 func TestSingleManyNames(t *testing.T) {
 	t.Parallel()
 	const names, each = 200, 3

@@ -129,7 +129,7 @@ func TestSingleMemoryFull(t *testing.T) {
 	}
 }
 
-// RED6: a server that evicts takes locks away. The next renewal finds out.
+// A server that evicts takes locks away. The next renewal finds out.
 func TestSingleEviction(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, &servers.RedisConfig{Args: []string{"--maxmemory-policy", "allkeys-lru"}})
@@ -172,7 +172,7 @@ var foreigners = []struct {
 	{"hash with an m", []any{"HSET", "", "m", "1"}},
 }
 
-// OWN9: what is not ours is refused with a clear error, and stays as it is.
+// What is not ours is refused with a clear error, and stays as it is.
 func TestSingleForeignData(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
@@ -312,7 +312,7 @@ func TestSingleForeignAmongOthers(t *testing.T) {
 	}
 }
 
-// KEY2: keys that look like parts or parents of each other are strangers.
+// Keys that look like parts or parents of each other are strangers.
 func TestSingleSiblings(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
@@ -356,7 +356,7 @@ func TestSingleSiblings(t *testing.T) {
 	}
 }
 
-// SEM2: when a part of a record disappears, the capacity is there again within
+// When a part of a record disappears, the capacity is there again within
 // a TTL, and at no time do more hold it than may.
 func TestSinglePartsDisappear(t *testing.T) {
 	t.Parallel()
@@ -485,7 +485,7 @@ func (r *rig) loseParts(t *testing.T, b *redislock.Backend, req driver.Request, 
 	}
 }
 
-// ACQ11: whatever is done, nothing stays for ever, and nothing for longer than
+// Whatever is done, nothing stays for ever, and nothing for longer than
 // tokens are kept once the last lock has ended.
 func TestSingleEverythingExpires(t *testing.T) {
 	t.Parallel()
@@ -603,7 +603,7 @@ func (r *rig) expires(after string, most time.Duration) {
 	}
 }
 
-// RWM5: a holder with a short TTL does not shorten the others'.
+// A holder with a short TTL does not shorten the others'.
 func TestSingleShortAmongLong(t *testing.T) {
 	t.Parallel()
 	for _, k := range kinds[1:] {
@@ -656,7 +656,7 @@ func source(t *testing.T, admin *redis.Client, parts ...string) string {
 	return strings.Replace(text, luaSource(t, "server/cancellable"), "", 1)
 }
 
-// TTL5: a script sees the keys as of when it began, but PEXPIRE goes by the clock. So a
+// A script sees the keys as of when it began, but PEXPIRE goes by the clock. So a
 // queue, or the holders, can vanish within the script, if the clock is set back by more
 // than they are kept for at that very moment. Here they are kept for no time at all.
 func TestSinglePartsExpireWithinScript(t *testing.T) {
