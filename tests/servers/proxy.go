@@ -114,6 +114,12 @@ func (p *Proxy) Refuse() {
 	})
 }
 
+func (p *Proxy) refuses() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.refuse
+}
+
 // Close cuts all connections, stops listening and waits until nothing of the
 // proxy is left running. Further calls have no effect.
 func (p *Proxy) Close() {

@@ -12,14 +12,14 @@ import (
 	"sync/atomic"
 )
 
-// TLSFront terminates mutual TLS in front of a server that does not use TLS. Its
-// CA can be replaced.
+// TLSFront terminates mutual TLS in front of servers that do not use TLS. They share
+// one CA, which can be replaced.
 type TLSFront struct {
-	tb     TB
-	dir    string
-	protos []string
-	proxy  *Proxy
-	config atomic.Pointer[tls.Config]
+	tb      TB
+	dir     string // of the client's files
+	protos  []string
+	proxies []*Proxy // one for each server
+	config  atomic.Pointer[tls.Config]
 }
 
 // StartTLSFront starts a front for the server at target. protos are the ALPN
@@ -31,27 +31,28 @@ func StartTLSFront(tb TB, target string, protos ...string) *TLSFront {
 		tb.Fatalf("servers: %v", err)
 	}
 	tb.Cleanup(func() { _ = os.RemoveAll(dir) })
-	l, err := listen("127.0.0.1:0")
-	if err != nil {
-		tb.Fatalf("servers: starting a TLS front: %v", err)
-	}
-	var wg sync.WaitGroup
-	tb.Cleanup(func() {
-		_ = l.Close()
-		wg.Wait()
-	})
-	f := &TLSFront{tb: tb, dir: dir, protos: protos, proxy: StartProxy(tb, l.Addr().String())}
+	f := &TLSFront{tb: tb, dir: dir, protos: protos}
 	f.Rotate()
-	wg.Go(func() {
-		for {
-			c, err := l.Accept()
-			if err != nil {
-				return // it is closed
-			}
-			wg.Go(func() { forward(tls.Server(c, f.config.Load()), target) })
-		}
-	})
+	f.proxies = []*Proxy{StartProxy(tb, f.serve(target))}
 	return f
+}
+
+// RequireTLS makes new connections need TLS and a client certificate. The client's files
+// are written to dir.
+func (d *RedisDeployment) RequireTLS(tb TB, dir string) *TLSFront {
+	tb.Helper()
+	f := &TLSFront{tb: tb, dir: dir}
+	f.Rotate()
+	for i, r := range d.Servers {
+		d.Proxies[i].Redirect(f.serve(r.Addr()))
+	}
+	f.proxies = d.Proxies
+	return f
+}
+
+// serve returns an address that accepts TLS connections for the server at target.
+func (f *TLSFront) serve(target string) string {
+	return ServeTCP(f.tb, func(client net.Conn) { forward(tls.Server(client, f.config.Load()), target) })
 }
 
 func forward(client *tls.Conn, target string) {
@@ -73,8 +74,8 @@ func forward(client *tls.Conn, target string) {
 	wg.Wait()
 }
 
-// Addr returns the address that clients connect to.
-func (f *TLSFront) Addr() string { return f.proxy.Addr() }
+// Addr returns the address that clients of the first server connect to.
+func (f *TLSFront) Addr() string { return f.proxies[0].Addr() }
 
 // Params returns the URL parameters ca, cert and key, which name the client's files.
 func (f *TLSFront) Params() string {
@@ -95,8 +96,12 @@ func (f *TLSFront) Rotate() {
 	if err != nil {
 		f.tb.Fatalf("servers: %v", err)
 	}
-	f.proxy.Refuse()
-	defer f.proxy.Resume()
+	for _, p := range f.proxies {
+		if !p.refuses() {
+			p.Refuse()
+			defer p.Resume()
+		}
+	}
 	if err := id.write(f.dir); err != nil {
 		f.tb.Fatalf("servers: %v", err)
 	}
