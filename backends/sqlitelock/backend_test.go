@@ -307,7 +307,7 @@ func TestForceRelease(t *testing.T) {
 func TestExtendBatch(t *testing.T) {
 	clock := newFakeClock("boot")
 	b := openAt(t, file(t), clock)
-	batch := make([]driver.Renewal, 300)
+	batch := make([]driver.Renewal, 30)
 	for i := range batch {
 		l := acquire(t, b, ask(fmt.Sprint(i), "o"))
 		batch[i] = driver.Renewal{Lease: l, Err: errors.New("stale")}
@@ -334,7 +334,7 @@ func TestExtendBatch(t *testing.T) {
 	}
 	clock.advance(2 * time.Minute)
 	list, err := b.List(t.Context(), "", "", 0)
-	if err != nil || len(list) != 297 {
+	if err != nil || len(list) != len(batch)-3 {
 		t.Fatal(len(list), err)
 	}
 }

@@ -30,12 +30,13 @@ func harness(tb testing.TB) *drivertest.Harness {
 }
 
 func TestConformance(t *testing.T) {
+	t.Parallel()
 	drivertest.Run(t, func(t *testing.T) *drivertest.Harness { return harness(t) })
 }
 
 func TestOperations(t *testing.T) {
 	t.Parallel()
-	for seed := range longtest.Pick[uint64](2, 10) {
+	for seed := range longtest.Pick[uint64](1, 10) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			drivertest.Operations(t, seed, func(t *testing.T) *drivertest.Harness { return harness(t) })

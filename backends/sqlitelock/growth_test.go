@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 // Released and abandoned locks leave nothing in the file for good, and the log
@@ -14,10 +15,6 @@ import (
 func TestFileDoesNotGrow(t *testing.T) {
 	path := file(t)
 	b := open(t, path, nil)
-	cycles := 20_000
-	if testing.Short() || raceEnabled {
-		cycles = 1_000
-	}
 	size := func() (n int64) {
 		for _, suffix := range []string{"", "-wal", "-shm"} {
 			info, err := os.Stat(path + suffix)
@@ -28,7 +25,7 @@ func TestFileDoesNotGrow(t *testing.T) {
 		}
 		return n
 	}
-	for i := range cycles {
+	for i := range longtest.Pick(400, 5000) {
 		req := ask(fmt.Sprintf("key/%d", i), "owner-of-some-length-"+fmt.Sprint(i))
 		if i%3 == 0 { // abandoned
 			req.TTL = time.Millisecond

@@ -6,4 +6,7 @@ import (
 	"github.com/go-dlm/dlm/patterntest"
 )
 
-func TestPatterns(t *testing.T) { patterntest.Run(t, patterntest.Over(harness)) }
+func TestPatterns(t *testing.T) {
+	t.Parallel()
+	patterntest.Run(t, patterntest.Over(harness))
+}

@@ -16,9 +16,9 @@ import (
 	"github.com/go-dlm/dlm/internal/longtest"
 )
 
-// Eight processes take turns on one key.
+// Processes take turns on one key.
 func TestProcessesExclude(t *testing.T) {
-	const processes, each = 8, 50
+	processes, each := longtest.Pick(4, 8), longtest.Pick(8, 50)
 	path := file(t)
 	var wg sync.WaitGroup
 	for i := range processes {
@@ -118,9 +118,9 @@ func TestWaitersAreKilled(t *testing.T) {
 	acquire(t, b, ask("k", "live"))
 }
 
-// Fifty waiters, on five backends, are served in the order in which they came.
-func TestFiftyWaitersInOrder(t *testing.T) {
-	const backends, waiters = 5, 50
+// Waiters on several backends are served in the order in which they came.
+func TestWaitersInOrder(t *testing.T) {
+	backends, waiters := longtest.Pick(3, 5), longtest.Pick(9, 50)
 	path := file(t)
 	// No ticket lapses, however slow the machine is.
 	patient := &sqlitelock.Options{LivenessWindow: time.Hour}
@@ -167,11 +167,7 @@ func TestFiftyWaitersInOrder(t *testing.T) {
 // file, no lock on it, and nothing that lasts.
 func TestKilledAtAnyMoment(t *testing.T) {
 	path := file(t)
-	rounds := 25
-	if testing.Short() || raceEnabled {
-		rounds = 5
-	}
-	for i := range rounds {
+	for i := range longtest.Pick(2, 25) {
 		a, b := start(t, "churn", path), start(t, "churn", path)
 		a.line(t)
 		b.line(t)
@@ -209,7 +205,7 @@ func TestKilledAtAnyMoment(t *testing.T) {
 
 // Many processes that make the same file at the same time make one.
 func TestProcessesCreateTogether(t *testing.T) {
-	for range 3 {
+	for range longtest.Pick(1, 3) {
 		path := filepath.Join(t.TempDir(), "a", "b", "locks.db")
 		var wg sync.WaitGroup
 		for i := range 6 {
@@ -261,7 +257,7 @@ func TestTablesMadeMeanwhile(t *testing.T) {
 
 // Many who open a new file at once all find it in order.
 func TestNewFileTogether(t *testing.T) {
-	for range longtest.Pick(8, 30) {
+	for range longtest.Pick(3, 30) {
 		path := file(t)
 		var wg sync.WaitGroup
 		for range 6 {

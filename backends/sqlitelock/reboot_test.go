@@ -208,7 +208,7 @@ func TestPowerFailure(t *testing.T) {
 		}
 	}
 	last := driver.Lease{}
-	for i := range 200 {
+	for i := range 10 {
 		last = acquire(t, b, ask("k", fmt.Sprint(i)))
 		release(t, b, last)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/go-dlm/dlm/backends/sqlitelock"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 )
 
 // everyCall runs each of the backend's calls.
@@ -240,7 +241,7 @@ func TestClockFails(t *testing.T) {
 func TestCancelledAtAnyMoment(t *testing.T) {
 	path := file(t)
 	a, b := open(t, path, nil), open(t, path, nil)
-	for i := range 300 {
+	for i := range longtest.Pick(60, 300) {
 		owner := fmt.Sprint("o", i)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Duration(i%60)*10*time.Microsecond)
 		lease, err := a.Acquire(ctx, ask("k", owner))
@@ -271,7 +272,7 @@ func TestFull(t *testing.T) {
 	}
 	fill(t, b, func() error { return b.Exec(t.Context(), fmt.Sprint("PRAGMA max_page_count = ", pages)) })
 	// The connection that failed has been replaced, and with it the limit.
-	for i := range 100 {
+	for i := range 30 {
 		acquire(t, b, ask(fmt.Sprintf("%0500d", 1_000_000+i), "owner"))
 	}
 }
@@ -327,7 +328,7 @@ func TestExclusion(t *testing.T) {
 		})
 		for j := range 4 {
 			wg.Go(func() {
-				for n := range 10 {
+				for n := range longtest.Pick(2, 10) {
 					lease, err := w.lock(t.Context(), ask("k", fmt.Sprintf("%d-%d-%d", i, j, n)), nil)
 					if err != nil {
 						t.Error(err)

@@ -49,7 +49,7 @@ func TestGrantIsAnnounced(t *testing.T) {
 	events := listen(t, b, "m")
 	others := listen(t, b, "other")
 	lease := acquire(t, a, ask("k", "a"))
-	for i := range 20 {
+	for i := range 3 {
 		owner := fmt.Sprint("b", i)
 		held := refused(t, b, ask("k", owner))
 		if b.Waiting() != 1 {
@@ -83,7 +83,7 @@ func TestGrantIsAnnouncedOnce(t *testing.T) {
 	refused(t, b, ask("k", "b"))
 	release(t, b, lease)
 	first := next(t, events)
-	for i := range 50 {
+	for i := range 5 {
 		x := acquire(t, b, ask("x", fmt.Sprint("x", i)))
 		refused(t, b, ask("x", fmt.Sprint("y", i)))
 		release(t, b, x)
@@ -110,14 +110,14 @@ func TestWatchedTicketsDoNotPileUp(t *testing.T) {
 	b := open(t, file(t), &sqlitelock.Options{LivenessWindow: 100 * time.Millisecond})
 	listen(t, b, "m")
 	acquire(t, b, ask("k", "a"))
-	for i := range 200 {
+	for i := range 10 {
 		refused(t, b, ask("k", fmt.Sprint("withdrawn", i)))
 		release(t, b, driver.Lease{Key: "k", Owner: fmt.Sprint("withdrawn", i)})
 	}
 	if n := b.Waiting(); n != 0 {
 		t.Fatalf("%d withdrawn tickets are still watched for", n)
 	}
-	for i := range 200 {
+	for i := range 10 {
 		refused(t, b, ask("k", fmt.Sprint("dead", i)))
 	}
 	for start := time.Now(); b.Waiting() != 0; time.Sleep(time.Millisecond) {

@@ -39,5 +39,5 @@ func TestConformanceSingle(t *testing.T) { conformance(t, single) }
 func TestOperations(t *testing.T) {
 	t.Parallel()
 	members := single(t)
-	rig.Operations(t, longtest.Pick[uint64](3, 10), func(t *testing.T) *drivertest.Harness { return harnessWith(t, members, 5*unit) })
+	rig.Operations(t, longtest.Pick[uint64](1, 10), func(t *testing.T) *drivertest.Harness { return harnessWith(t, members, 5*unit) })
 }

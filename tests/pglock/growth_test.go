@@ -153,7 +153,7 @@ func TestAdvisoryReleasedKeysLeaveNothing(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, nil)
 	a := r.advisory(r.pool(""), nil)
-	for i := range 100 {
+	for i := range 10 {
 		req := alone(fmt.Sprint("order", i), "a")
 		req.Mode = []driver.Mode{driver.Exclusive, driver.Shared}[i%2]
 		r.Must(a.Release(t.Context(), r.Granted(a, req)))

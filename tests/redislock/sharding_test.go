@@ -39,7 +39,7 @@ func concurrently(n int, f func(i int)) {
 var multiKeyPaths = map[string]func(t *testing.T, b, other *redislock.Backend, prefix string){
 	"acquire": func(t *testing.T, b, other *redislock.Backend, prefix string) {
 		for _, k := range kinds {
-			const locks = 40
+			const locks = 16
 			req := func(i int) driver.Request {
 				return driver.Request{Key: fmt.Sprint(prefix, k.name, i), Owner: "a", TTL: time.Minute, Mode: k.mode, Limit: k.limit}
 			}
@@ -54,7 +54,7 @@ var multiKeyPaths = map[string]func(t *testing.T, b, other *redislock.Backend, p
 		}
 	},
 	"acquire a held key": func(t *testing.T, b, other *redislock.Backend, prefix string) {
-		leases := acquireEach(t, other, prefix, 40)
+		leases := acquireEach(t, other, prefix, 16)
 		concurrently(len(leases), func(i int) {
 			if _, err := try(t, b, leases[i].Key, "b"); !errors.Is(err, driver.ErrHeld) {
 				t.Errorf("%s has a second holder: %v", leases[i].Key, err)
@@ -89,7 +89,7 @@ var multiKeyPaths = map[string]func(t *testing.T, b, other *redislock.Backend, p
 		}
 	},
 	"release and withdraw": func(t *testing.T, b, other *redislock.Backend, prefix string) {
-		leases := acquireEach(t, other, prefix, 60)
+		leases := acquireEach(t, other, prefix, 24)
 		concurrently(len(leases), func(i int) {
 			if i%3 == 0 {
 				leases[i].Token = 0

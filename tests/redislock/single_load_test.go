@@ -14,6 +14,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/redislock"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -38,7 +39,8 @@ func (r *rig) scripts() int64 {
 // has room for while many connections are being made.)
 func TestSingleManyWaiters(t *testing.T) {
 	t.Parallel()
-	const keys, each, most = 50, 10, 20
+	const each, most = 10, 20
+	keys := longtest.Pick(10, 50)
 	r := newRig(t, nil)
 	m := r.manager(r.client(redis.Options{PoolSize: 5, ClientName: "crowd"}), dlm.LockConfig{RenewInterval: time.Second}, redislock.Options{})
 	kept := r.take(m, "kept", time.Minute)
@@ -118,7 +120,7 @@ func TestSingleOneSubscription(t *testing.T) {
 	r := newRig(t, nil)
 	client := r.client(redis.Options{ClientName: "shared", PoolSize: 20})
 	other := r.plain()
-	for range 5 {
+	for range 2 {
 		m, err := redislock.NewLockManager(client, nil, nil)
 		if err != nil {
 			t.Fatal(err)

@@ -499,7 +499,7 @@ func TestSingleEverythingExpires(t *testing.T) {
 			ctx := t.Context()
 			const longest = 20 * time.Second
 			leases := map[string]driver.Lease{}
-			for n := range longtest.Pick(500, 1500) {
+			for n := range longtest.Pick(200, 1500) {
 				key, owner := fmt.Sprint(rnd.IntN(2)), fmt.Sprint(rnd.IntN(6))
 				k := kinds[rnd.IntN(len(kinds))]
 				ttl := []time.Duration{time.Millisecond, 20 * time.Millisecond, longest}[rnd.IntN(3)]

@@ -1,3 +1,5 @@
+//go:build long
+
 // Package semaphore tests semaphores with many processes.
 package semaphore_test
 
@@ -23,8 +25,6 @@ const (
 	processes = 12
 	// patience is for waits that only a fault makes long.
 	patience = 30 * time.Second
-	// grace is what a busy machine gets.
-	grace = 2 * time.Second
 )
 
 // runTime is for how long workers are killed.
@@ -258,7 +258,7 @@ func allBack(t *testing.T, j job, since time.Time, promised time.Duration) {
 		return true
 	})
 	t.Logf("all permits are back after %v, promised are %v", took.Round(time.Millisecond), promised)
-	if took > promised+grace {
+	if took > promised {
 		t.Errorf("the permits of the dead came back after %v, promised are %v", took, promised)
 	}
 	if l, err := sem.TryAcquire(t.Context(), patience); !errors.Is(err, dlm.ErrHeld) {

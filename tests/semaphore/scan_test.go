@@ -1,3 +1,5 @@
+//go:build long
+
 package semaphore_test
 
 import (
@@ -214,7 +216,7 @@ func measure(b *testing.B, takers []taker, workers int, hold, rest time.Duration
 	return round{rate: float64(n) / took.Seconds(), longest: slices.Max(longest)}
 }
 
-// BenchmarkScan compares the semaphore with a scan over slots: acquisitions a
+// BenchmarkScan (build tag long) compares the semaphore with a scan over slots: acquisitions a
 // second when many goroutines want 10 permits, in turns of one second each. NxM are
 // N clients with M goroutines each; hold is how long they keep a permit, and rest for
 // how long they do something else then: without that, whoever scans takes the slot

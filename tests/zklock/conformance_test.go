@@ -42,7 +42,7 @@ func TestConformanceSingle(t *testing.T) {
 
 func TestOperations(t *testing.T) {
 	nodes := onSharedServer(t).nodes
-	rig.Operations(t, longtest.Pick[uint64](2, 5), func(t *testing.T) *drivertest.Harness { return harness(t, nodes) })
+	rig.Operations(t, longtest.Pick[uint64](1, 5), func(t *testing.T) *drivertest.Harness { return harness(t, nodes) })
 }
 
 func TestPatterns(t *testing.T) {

@@ -13,6 +13,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/zklock"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/tests/rig"
 )
 
@@ -69,10 +70,10 @@ func TestManyBackendsOnOneKey(t *testing.T) {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	inside, last := 0, int64(0)
-	for range 8 {
+	for range longtest.Pick(3, 8) {
 		m, _ := r.manage(longSession, nil)
 		wg.Go(func() {
-			for range 10 {
+			for range longtest.Pick(3, 10) {
 				l, err := m.Acquire(context.Background(), "k", time.Minute, nil)
 				if err != nil {
 					r.Error(err)
