@@ -2,6 +2,7 @@ package consullock_test
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -70,7 +71,7 @@ func TestBadInput(t *testing.T) {
 	withTLS := func(cfg *consullock.Config, trust bool) *consullock.Config {
 		cfg.TLS = secure[0].TLSConfig()
 		if !trust {
-			cfg.TLS.RootCAs = nil
+			cfg.TLS.RootCAs = x509.NewCertPool()
 		}
 		return cfg
 	}
