@@ -116,7 +116,7 @@ func TestLockWithoutRenewalLastsItsTTL(t *testing.T) {
 		_, b := newFake(t)
 		start := time.Now()
 		<-managedLock(t, b, &dlm.LockConfig{AutoRenew: dlm.Off}, longTTL).Done()
-		if held := time.Since(start); held < longTTL-time.Second || held > longTTL {
+		if held := time.Since(start); held != longTTL-longTTL/100-time.Millisecond {
 			t.Errorf("held for %v, want %v less the drift margin", held, longTTL)
 		}
 	})
@@ -141,8 +141,8 @@ func TestLongestTTL(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		_, b := newFake(t)
-		const want = maxSession / 100 * 99
-		if left := time.Until(managedLock(t, b, nil, dlm.MaxTTL).Deadline()); left > want || left < want-time.Second {
+		const want = maxSession/100*99 - time.Millisecond
+		if left := time.Until(managedLock(t, b, nil, dlm.MaxTTL).Deadline()); left != want {
 			t.Errorf("the deadline is %v away, want %v", left, want)
 		}
 	})

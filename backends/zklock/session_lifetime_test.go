@@ -29,7 +29,7 @@ func TestSessionExpiry(t *testing.T) {
 		for _, p := range c.writes {
 			life.recordWrite(at(p))
 		}
-		if got := life.expiry(at(c.resumed)).Sub(now); (got - c.want).Abs() > time.Millisecond {
+		if got := life.expiry(at(c.resumed)).Sub(now); got != c.want {
 			t.Errorf("%s: %v left, want %v", c.name, got, c.want)
 		}
 	}

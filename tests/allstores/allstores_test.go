@@ -29,6 +29,7 @@ const ttl = time.Minute
 func TestAllStores(t *testing.T) {
 	for _, kind := range rig.Stores {
 		t.Run(kind.Name, func(t *testing.T) {
+			t.Parallel()
 			s := store{kind.Start(t)}
 			if kind.Name == "redis-quorum" {
 				s.URL += "?node_timeout=5s" // GetLock, ListLocks and Extend are not retried
@@ -159,9 +160,13 @@ func (s store) shutdownWithCanceledContext(t *testing.T) {
 	t.Error("Close timed out in every round")
 }
 
-// Stores that cannot tell the remaining time report 0 in both calls.
+// The store keeps a lock at least until its deadline. Stores that cannot tell the remaining
+// time report 0 in both calls.
 func (s store) listReportsRemaining(t *testing.T) {
-	mustLock(t, s.open(t, nil), t.Name())
+	deadline := mustLock(t, s.open(t, nil), t.Name()).Deadline()
+	if strings.HasPrefix(s.URL, "etcd:") {
+		deadline = deadline.Add(-time.Second) // etcd rounds down to whole seconds
+	}
 	m := s.open(t, nil)
 	info, err := m.GetLock(t.Context(), t.Name())
 	if err != nil || len(info.Holders) != 1 {
@@ -171,8 +176,9 @@ func (s store) listReportsRemaining(t *testing.T) {
 	if err != nil || len(list) != 1 || len(list[0].Holders) != 1 {
 		t.Fatalf("ListLocks: %+v, %v", list, err)
 	}
-	if got, want := list[0].Holders[0].Remaining, info.Holders[0].Remaining; (got - want).Abs() > ttl/2 {
-		t.Errorf("ListLocks reports %v remaining, GetLock %v", got, want)
+	got, listed, least := info.Holders[0].Remaining, list[0].Holders[0].Remaining, time.Until(deadline)
+	if most := max(got, listed); most > ttl || most > 0 && min(got, listed) < least {
+		t.Errorf("GetLock reports %v remaining and ListLocks %v, want between %v and %v", got, listed, least, ttl)
 	}
 }
 

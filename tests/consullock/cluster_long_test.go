@@ -96,15 +96,9 @@ func TestCutOff(t *testing.T) {
 				return
 			}
 			next := r.queue(b, "k", ttl)
-			deadline := l.Deadline()
-			r.LostWithin(l, 2*ttl, dlm.ReasonExpired)
-			if late := time.Since(deadline); late > time.Second {
-				t.Errorf("the loss was told %v after the deadline", late)
-			}
 			second := r.Await(next, "the waiter behind a holder that is cut off")
-			if second.Token <= l.Token {
-				t.Errorf("token %d after %d", second.Token, l.Token)
-			}
+			r.Succeeded(l, second)
+			r.Lost(l, dlm.ReasonExpired)
 			cut.Apply((*servers.Proxy).Resume)
 			r.Release(second)
 			r.Release(r.Acquire(a, "k", ttl))

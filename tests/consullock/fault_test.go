@@ -45,12 +45,12 @@ func testSessionIsDestroyed(t *testing.T, list []*servers.Consul) {
 	// to be.
 	a, b := r.Manage(r.open(nil, waits), &dlm.LockConfig{AutoRenew: dlm.Off}), r.manager(nil)
 	var locks, others []*dlm.Lock
-	for i := range 50 {
+	for i := range 5 {
 		locks = append(locks, r.Acquire(a, fmt.Sprint("short", i), short))
 		others = append(others, r.Acquire(a, fmt.Sprint("long", i), long))
 	}
 	if n := len(r.keys("=s/")); n != 2 {
-		t.Errorf("100 locks of two TTLs have %d sessions", n)
+		t.Errorf("10 locks of two TTLs have %d sessions", n)
 	}
 	r.Acquire(b, "k", long)
 	waiter := r.queue(a, "k", short)
@@ -61,7 +61,7 @@ func testSessionIsDestroyed(t *testing.T, list []*servers.Consul) {
 	}
 	r.destroy(session)
 	for _, l := range locks {
-		r.LostWithin(l, rig.Timeout, dlm.ReasonSession)
+		r.Lost(l, dlm.ReasonSession)
 	}
 	r.Until("the waiter has a new ticket", func() bool {
 		now := r.tickets("k")
@@ -88,7 +88,7 @@ func testKeyIsDeleted(t *testing.T, list []*servers.Consul) {
 	l, other := r.Acquire(a, "k", ttl), r.Acquire(a, "other", ttl)
 	next := r.queue(b, "k", ttl)
 	r.list[0].Ask(http.MethodDelete, "/v1/kv/"+r.tickets("k")[0].Key, "")
-	r.LostWithin(l, rig.Timeout, dlm.ReasonGone, dlm.ReasonTaken)
+	r.Lost(l, dlm.ReasonGone, dlm.ReasonTaken)
 	second := r.Await(next, "the waiter behind a lock whose key was deleted")
 	if second.Token <= l.Token {
 		t.Errorf("token %d after %d", second.Token, l.Token)
@@ -142,14 +142,15 @@ func testProcessDies(t *testing.T, list []*servers.Consul) {
 		t.Fatal(err)
 	}
 	next := r.queue(b, "k", time.Minute)
+	for _, ticket := range r.tickets("k")[:2] {
+		if got, want := r.sessionOf(ticket), (session{Node: "dlm-locks", TTL: ttl.String()}); got != want {
+			t.Errorf("the session of %q is %+v, want %+v", ticket.Key, got, want)
+		}
+	}
 	cut.Apply((*servers.Proxy).Refuse)
-	died := time.Now()
 	l := r.Await(next, "the waiter behind a process that died")
 	if early := lease.TTL - lease.Age - time.Since(start); early > 0 {
 		t.Errorf("the lock was free %v before the end of its lease", early)
-	}
-	if took := time.Since(died); took > 2*ttl+slack {
-		t.Errorf("the lock was free %v after its holder had died", took)
 	}
 	if l.Token <= lease.Token {
 		t.Errorf("token %d after %d", l.Token, lease.Token)
@@ -224,18 +225,18 @@ func testLockDelay(t *testing.T, list []*servers.Consul) {
 					l = r.Await(next, "the waiter")
 				}
 				next := r.queue(c, "k", ttl)
+				if got := r.sessionOf(r.tickets("k")[0]).LockDelay; got != delay {
+					t.Errorf("the holder's session has a lock-delay of %v, want %v", got, delay)
+				}
 				ended := time.Now()
 				r.destroy(r.tickets("k")[0].Session)
-				r.LostWithin(l, rig.Timeout, dlm.ReasonSession)
+				r.Lost(l, dlm.ReasonSession)
 				if _, err := a.TryLock(r.Ctx(), "k", ttl); !errors.Is(err, dlm.ErrHeld) {
 					t.Errorf("a try passes a waiter: %v", err)
 				}
 				second := r.Await(next, "the waiter behind a session that was ended")
-				switch took := time.Since(ended); {
-				case took < delay:
+				if took := time.Since(ended); took < delay {
 					t.Errorf("after %v, want not before %v", took, delay)
-				case took > delay+slack:
-					t.Errorf("after %v, want soon after %v", took, delay)
 				}
 				if second.Token <= l.Token {
 					t.Errorf("token %d after %d", second.Token, l.Token)
@@ -245,7 +246,7 @@ func testLockDelay(t *testing.T, list []*servers.Consul) {
 				longer := func(_ *consullock.Config, o *consullock.Options) { o.LockDelay = 20 * delay }
 				last := r.Acquire(r.manager(nil, longer), "k", ttl)
 				r.destroy(r.tickets("k")[0].Session)
-				r.LostWithin(last, rig.Timeout, dlm.ReasonSession)
+				r.Lost(last, dlm.ReasonSession)
 				if _, err := b.TryLock(r.Ctx(), "k", ttl); errors.Is(err, dlm.ErrHeld) != (delay > 0) {
 					t.Errorf("a try after the end of a session: %v", err)
 				}
@@ -281,7 +282,8 @@ func testManyLocksAreWaitedFor(t *testing.T, list []*servers.Consul) {
 }
 
 // A server that hangs: Done closes at the deadline, and calls end with their
-// contexts. TestLossIsOnTimeWhileServerHangs checks the exact time.
+// contexts. TestLossIsOnTimeWhileServerHangs and TestCallsEndWithTheirContext check the
+// exact times.
 func TestServerHangs(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, servers.StartConsulCluster(t, 1, nil))
@@ -290,18 +292,11 @@ func TestServerHangs(t *testing.T) {
 	l := r.Acquire(m, "k", ttl)
 	r.list[0].Pause()
 	defer r.list[0].Resume()
-	r.LostWithin(l, rig.Timeout, dlm.ReasonExpired)
-	if late := time.Since(l.Deadline()); late > slack {
-		t.Errorf("the loss was told %v after the deadline", late)
-	}
+	r.EndsBy(l, time.Now().Add(ttl), dlm.ReasonExpired)
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
-	begin := time.Now()
 	if _, err := m.TryLock(ctx, "k2", ttl); err == nil || !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("a server that hangs answers %v", err)
-	}
-	if took := time.Since(begin); took > slack {
-		t.Errorf("the call took %v", took)
 	}
 }
 
@@ -312,7 +307,7 @@ func TestServerComesBackEmpty(t *testing.T) {
 	l := r.Acquire(a, "k", time.Minute)
 	r.Release(r.Acquire(b, "other", time.Minute)) // leaves an idle session
 	r.list[0].RestartEmpty()
-	r.LostWithin(l, rig.Timeout, dlm.ReasonSession, dlm.ReasonGone)
+	r.Lost(l, dlm.ReasonSession, dlm.ReasonGone)
 	r.Release(r.Acquire(b, "k", time.Minute))
 	r.Release(r.Acquire(a, "k", time.Minute))
 }

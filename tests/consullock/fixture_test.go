@@ -15,10 +15,6 @@ import (
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
-// slack is what upper bounds on server timers allow for a busy machine. It is below
-// Consul's default lock-delay of 15s, so that an unintended delay is still detected.
-const slack = 10 * time.Second
-
 // fixture is a test with its own prefix on a cluster.
 type fixture struct {
 	rig.Fixture
@@ -112,6 +108,22 @@ func (r *fixture) keys(name string) []ticket {
 func (r *fixture) tickets(key string) []ticket {
 	r.Helper()
 	return slices.DeleteFunc(r.keys(key+"/"), func(t ticket) bool { return t.Session == "" || strings.HasSuffix(t.Key, "/delay") })
+}
+
+// session is what Consul stores about a session.
+type session struct {
+	Node, TTL string
+	LockDelay time.Duration
+}
+
+func (r *fixture) sessionOf(t ticket) session {
+	r.Helper()
+	var list []session
+	r.Must(json.Unmarshal([]byte(r.server().Ask(http.MethodGet, "/v1/session/info/"+t.Session, "")), &list))
+	if len(list) != 1 {
+		r.Fatalf("the session of %q has ended", t.Key)
+	}
+	return list[0]
 }
 
 func (r *fixture) destroy(session string) {

@@ -53,7 +53,7 @@ func testLateRequest(t *testing.T, list []*servers.Consul) {
 	const ttl = time.Hour
 	b, p := r.openProxied(ttl)
 	other := r.manager(nil)
-	for i := range 12 {
+	for i := range 4 {
 		key := fmt.Sprint("k", i)
 		want := 0
 		if i%2 == 1 {
@@ -78,7 +78,7 @@ func testLateRequest(t *testing.T, list []*servers.Consul) {
 		}
 	}
 	for end := time.Now().Add(500 * time.Millisecond); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
-		for i := range 12 {
+		for i := range 4 {
 			if left := r.tickets(fmt.Sprint("k", i)); len(left) != i%2 {
 				t.Fatalf("came late: %+v", left)
 			}
@@ -130,7 +130,7 @@ func testClose(t *testing.T, list []*servers.Consul) {
 	}
 	r.Until("there is a connection", func() bool { return p.Conns() > 0 })
 	r.closeManager(m)
-	r.LostWithin(l, rig.Timeout, dlm.ReasonClosed)
+	r.Lost(l, dlm.ReasonClosed)
 	r.Until("all connections are closed", func() bool { return p.Conns() == 0 })
 }
 

@@ -2,7 +2,6 @@ package consullock_test
 
 import (
 	"bytes"
-	"encoding/json"
 	"fmt"
 	"log"
 	"log/slog"
@@ -22,9 +21,7 @@ const nodeRule = `node "dlm-locks" { policy = "write" }`
 // nodeOf returns the node of the session that holds a key.
 func (r *fixture) nodeOf(key string) string {
 	r.Helper()
-	var sessions []struct{ Node string }
-	r.Must(json.Unmarshal([]byte(r.server().Ask(http.MethodGet, "/v1/session/info/"+r.tickets(key)[0].Session, "")), &sessions))
-	return sessions[0].Node
+	return r.sessionOf(r.tickets(key)[0]).Node
 }
 
 // The test replaces the default logger, so it is not parallel.

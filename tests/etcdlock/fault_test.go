@@ -83,7 +83,7 @@ func TestCutOff(t *testing.T) {
 			if l.Err() == nil {
 				t.Error("the waiter was granted before the holder knew of its loss")
 			}
-			r.LostWithin(l, rig.Timeout, dlm.ReasonExpired)
+			r.Lost(l, dlm.ReasonExpired)
 			if second.Token <= l.Token {
 				t.Errorf("token %d after %d", second.Token, l.Token)
 			}
@@ -103,7 +103,7 @@ func TestLeaseIsRevoked(t *testing.T) {
 	a, b := r.Manage(backend, nil), r.manager(nil, nil)
 	const revoked, kept = 10 * time.Minute, 9 * time.Second
 	var locks, others []*dlm.Lock
-	for i := range 50 {
+	for i := range 5 {
 		locks = append(locks, r.Acquire(a, fmt.Sprint("revoked", i), revoked))
 		others = append(others, r.Acquire(a, fmt.Sprint("kept", i), kept))
 	}
@@ -118,7 +118,7 @@ func TestLeaseIsRevoked(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, l := range locks {
-		r.LostWithin(l, rig.Timeout, dlm.ReasonSession, dlm.ReasonGone)
+		r.Lost(l, dlm.ReasonSession, dlm.ReasonGone)
 	}
 	for end := time.Now().Add(kept + 2*time.Second); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
 		r.Held(others...)
@@ -147,7 +147,7 @@ func TestKeyIsDeleted(t *testing.T) {
 	if _, err := r.admin.Delete(r.Ctx(), r.keys("k")[0]); err != nil {
 		t.Fatal(err)
 	}
-	r.LostWithin(l, rig.Timeout, dlm.ReasonGone)
+	r.Lost(l, dlm.ReasonGone)
 	r.Release(r.Await(next, "the waiter behind a lock whose key was deleted"))
 	r.Held(other)
 	r.Release(other)

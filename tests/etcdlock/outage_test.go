@@ -8,7 +8,6 @@ import (
 
 	"github.com/go-dlm/dlm/backends/etcdlock"
 	"github.com/go-dlm/dlm/driver"
-	"github.com/go-dlm/dlm/tests/rig"
 )
 
 func TestDeadServerIsUnreachable(t *testing.T) {
@@ -40,7 +39,7 @@ func TestServerComesBackEmpty(t *testing.T) {
 	l := r.Acquire(a, "k", time.Hour)
 	waiter := r.queue(b, "k", time.Hour)
 	r.members[0].RestartEmpty()
-	r.LostWithin(l, rig.Timeout)
+	r.Lost(l)
 	second := r.Await(waiter, "the waiter from before the restart")
 	third := r.queue(a, "k", time.Hour)
 	r.Release(second)

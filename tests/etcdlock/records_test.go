@@ -12,7 +12,6 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
-	"github.com/go-dlm/dlm/tests/rig"
 )
 
 func TestUnknownRecordBlocks(t *testing.T) {
@@ -75,11 +74,11 @@ func TestManyHoldersLearnOfDeletion(t *testing.T) {
 		locks = append(locks, r.Acquire(m, fmt.Sprint("k", i), time.Hour))
 	}
 	r.delete(r.keys("k59")[0])
-	r.LostWithin(locks[59], rig.Timeout, dlm.ReasonGone)
+	r.Lost(locks[59], dlm.ReasonGone)
 	r.Held(locks[:59]...)
 	r.Must(errOf(r.admin.Delete(r.Ctx(), r.prefix+"k", clientv3.WithPrefix())))
 	for _, l := range locks {
-		r.LostWithin(l, rig.Timeout, dlm.ReasonGone)
+		r.Lost(l, dlm.ReasonGone)
 	}
 }
 

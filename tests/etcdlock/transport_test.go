@@ -90,7 +90,7 @@ func TestDeadWatchConnectionIsReplaced(t *testing.T) {
 	r.StaysHeld(r.manager(nil, nil), time.Second, l)
 	r.strand(cut)
 	r.delete(r.keys("k")[0])
-	r.LostWithin(l, rig.Timeout)
+	r.Lost(l)
 }
 
 // The client sends to its endpoints in turn, so hedged requests alone can keep

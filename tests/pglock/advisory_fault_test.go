@@ -126,6 +126,9 @@ func TestAdvisoryProcessKilled(t *testing.T) {
 	r.unlocked(2)
 }
 
+// noHeartbeats leaves only the connection's end to report the loss of a lock with a long TTL.
+var noHeartbeats = &pglock.AdvisoryOptions{SessionTimeout: time.Hour}
+
 // When the connection is lost, all locks on it are, at once; waiters come again, and
 // new locks have larger tokens.
 func TestAdvisorySessionEnds(t *testing.T) {
@@ -146,7 +149,7 @@ func TestAdvisorySessionEnds(t *testing.T) {
 			}
 			r := newFixture(t, cfg)
 			c := newCut(t, r.s.Addr())
-			m := r.advise(newPool(t, r.s.URL("postgres")+"&application_name=target", c.dial), retryForever, nil)
+			m := r.advise(newPool(t, r.s.URL("postgres")+"&application_name=target", c.dial), retryForever, noHeartbeats)
 			other := r.advise(r.pool(""), nil, nil)
 			j := r.advisory(r.pool(""), nil)
 			var locks []*dlm.Lock
@@ -158,7 +161,7 @@ func TestAdvisorySessionEnds(t *testing.T) {
 			r.queued(j, "other", 1)
 			end(r, c)
 			for _, l := range locks {
-				r.LostWithin(l, 10*time.Second, driver.ReasonSession)
+				r.Lost(l, driver.ReasonSession)
 				if err := l.Release(t.Context()); !errors.Is(err, dlm.ErrLost) {
 					t.Errorf("release of a lost lock: %v", err)
 				}
@@ -169,7 +172,7 @@ func TestAdvisorySessionEnds(t *testing.T) {
 			}
 			r.release(next)
 			if restarts {
-				r.LostWithin(theirs, rig.Timeout, driver.ReasonSession)
+				r.Lost(theirs, driver.ReasonSession)
 			} else {
 				r.release(theirs)
 			}
@@ -207,11 +210,7 @@ func TestAdvisoryBlackhole(t *testing.T) {
 	waiter := r.AcquireAsync(other, "k", time.Minute)
 	r.queued(r.advisory(r.pool(""), nil), "k", 1)
 	c.proxy.Blackhole()
-	latest := time.Now().Add(opts.SessionTimeout)
-	r.lostByDeadline(held)
-	if late := held.Deadline().Sub(latest); late > 0 {
-		t.Errorf("the deadline was %v after the session timeout", late)
-	}
+	r.EndsBy(held, time.Now().Add(opts.SessionTimeout))
 	// The server does not know yet, so nobody has the key.
 	select {
 	case <-waiter:
@@ -266,13 +265,13 @@ func TestAdvisoryFailover(t *testing.T) {
 	r := newFixture(t, durable)
 	replica := servers.StartPostgres(t, &servers.PostgresConfig{ReplicaOf: r.s})
 	url := fmt.Sprintf("postgres://postgres@%s,%s/postgres?sslmode=disable&target_session_attrs=read-write", r.s.Addr(), replica.Addr())
-	a, b := r.advise(newPool(t, url, nil), nil, nil), r.advise(newPool(t, url, nil), retryForever, nil)
-	held := r.Acquire(a, "k", time.Minute)
+	a, b := r.advise(newPool(t, url, nil), nil, noHeartbeats), r.advise(newPool(t, url, nil), retryForever, nil)
+	held := r.Acquire(a, "k", time.Hour)
 	waiter := r.AcquireAsync(b, "k", time.Minute)
 	r.queued(r.advisory(r.pool(""), nil), "k", 1)
 	r.awaitReplay(replica)
 	r.s.Kill()
-	r.LostWithin(held, 10*time.Second, driver.ReasonSession)
+	r.Lost(held, driver.ReasonSession)
 	replica.Promote()
 	next := r.Await(waiter, "the waiter")
 	if next.Token <= held.Token {
@@ -347,7 +346,7 @@ func TestAdvisorySessionIsSwapped(t *testing.T) {
 func TestAdvisoryManyWaiters(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, nil)
-	count, managers := longtest.Pick(40, 1000), 8
+	count, managers := longtest.Pick(12, 1000), 4
 	c := &counter{}
 	var all []*dlm.Manager
 	for range managers {

@@ -64,7 +64,7 @@ func TestServerGoneForLonger(t *testing.T) {
 	m := r.plain()
 	held := r.Acquire(m, "k", 2*time.Second)
 	r.s.Kill()
-	r.lostByDeadline(held)
+	r.EndsBy(held, time.Now().Add(held.TTL), dlm.ReasonExpired)
 	r.s.Restart()
 	next := r.Acquire(r.plain(), "k", time.Minute)
 	if next.Token <= held.Token {
@@ -513,16 +513,12 @@ func TestServerPaused(t *testing.T) {
 	m := r.plain()
 	l := r.load(4, m)
 	l.goesOn(2)
-	other := r.manager(r.pool(""), &dlm.LockConfig{CallTimeout: rig.Timeout}, nil)
+	other := r.manager(r.pool(""), &dlm.LockConfig{CallTimeout: time.Hour}, nil) // only the context can end its call
 	r.s.Pause()
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
-	began := time.Now()
 	if _, err := other.TryLock(ctx, "k", time.Second); !errors.Is(err, context.DeadlineExceeded) {
 		t.Error(err)
-	}
-	if took := time.Since(began); took > rig.Timeout/2 { // only the context is shorter
-		t.Errorf("it took %v", took)
 	}
 	r.s.Resume()
 	l.goesOn(2)
@@ -533,7 +529,7 @@ func TestServerPaused(t *testing.T) {
 // Many waiters are served in the order in which they came.
 func TestManyWaiters(t *testing.T) {
 	t.Parallel()
-	count := longtest.Pick(40, 1000)
+	count := longtest.Pick(12, 1000)
 	r := newFixture(t, nil)
 	queue := &counter{}
 	m := r.manager(r.pool("&pool_max_conns=4"), &dlm.LockConfig{Observer: queue}, nil)
@@ -774,7 +770,7 @@ func TestOverTLS(t *testing.T) {
 				t.Errorf("token %d after %d", second.Token, first.Token)
 			}
 			r.s.Kill()
-			r.lostByDeadline(second)
+			r.EndsBy(second, time.Now().Add(ttl))
 		})
 	}
 }

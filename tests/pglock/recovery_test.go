@@ -15,7 +15,6 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/go-dlm/dlm/driver"
-	"github.com/go-dlm/dlm/tests/rig"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -95,7 +94,7 @@ func TestSwitchover(t *testing.T) {
 	if next := r.Await(waiter, "the waiter"); next.Token <= overPgx.Token {
 		t.Errorf("token %d follows %d", next.Token, overPgx.Token)
 	}
-	r.LostWithin(inSession, rig.Timeout, driver.ReasonSession)
+	r.Lost(inSession, driver.ReasonSession)
 	if next := r.Acquire(advisory, "advisory", time.Minute); next.Token <= inSession.Token {
 		t.Errorf("advisory token %d follows %d", next.Token, inSession.Token)
 	}

@@ -11,7 +11,6 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/pglock"
 	"github.com/go-dlm/dlm/driver"
-	"github.com/go-dlm/dlm/tests/rig"
 )
 
 func renew(ctx context.Context, b driver.Backend, lease driver.Lease) error {
@@ -92,10 +91,6 @@ func TestAdvisoryAutoRenewOff(t *testing.T) {
 	m := r.advise(r.pool(""), &dlm.LockConfig{AutoRenew: dlm.Off}, &pglock.AdvisoryOptions{SessionTimeout: 6 * time.Second})
 	start := time.Now()
 	l := r.Acquire(m, "k", ttl)
-	latest := time.Now().Add(ttl)
-	r.LostWithin(l, rig.Timeout, dlm.ReasonExpired)
-	if end := l.Deadline(); end.Sub(start) < ttl*95/100 || end.After(latest) {
-		t.Errorf("the lock lasted %v, want %v", end.Sub(start), ttl)
-	}
+	r.LastedItsTTL(l, start, time.Now())
 	r.unlocked(1)
 }

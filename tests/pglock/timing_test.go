@@ -8,7 +8,6 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/pglock"
-	"github.com/go-dlm/dlm/tests/rig"
 )
 
 // These helpers keep tests independent of the machine's speed.
@@ -32,26 +31,6 @@ func (r *fixture) awaitBlocked() {
 	r.Until("a statement is blocked", func() bool {
 		return len(r.s.MustDo("postgres", "select from pg_stat_activity where wait_event_type = 'Lock'")) > 0
 	})
-}
-
-// lostByDeadline asserts that l is lost at most 2s after its deadline. It counts
-// ticks, so that a pause of the process counts as one.
-func (r *fixture) lostByDeadline(l *dlm.Lock) {
-	r.Helper()
-	const tick = 10 * time.Millisecond
-	ctx := r.Ctx()
-	for late := time.Duration(0); late <= 2*time.Second && ctx.Err() == nil; {
-		select {
-		case <-l.Done():
-			r.LostWithin(l, rig.Timeout)
-			return
-		case now := <-time.After(tick):
-			if now.After(l.Deadline()) {
-				late += tick
-			}
-		}
-	}
-	r.Fatalf("no loss of %q was reported %v after its deadline", l.Key, time.Since(l.Deadline()))
 }
 
 // cancelOnWait returns a context that ends when a call first waits on it.

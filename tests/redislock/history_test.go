@@ -149,6 +149,7 @@ func TestLateRequestsShortenNothing(t *testing.T) {
 		for _, k := range kinds {
 			for _, ttl := range []time.Duration{time.Hour, 2 * time.Minute} {
 				req := driver.Request{Key: fmt.Sprint(name, k.name, ttl), Owner: "holder", TTL: ttl, Mode: k.mode, Limit: k.limit}
+				start := time.Now()
 				lease := mustAcquire(t, patient, req)
 				join(t, patient, req, 1, k.limit)
 				waiter := driver.Request{Key: req.Key, Owner: "waiter", TTL: time.Second, Limit: k.limit, Enqueue: true}
@@ -174,7 +175,7 @@ func TestLateRequestsShortenNothing(t *testing.T) {
 				must(t, hasty.Release(ctx, driver.Lease{Key: req.Key, Owner: waiter.Owner}))
 
 				info, err := patient.Inspect(ctx, req.Key)
-				if err != nil || len(info.Holders) != k.limit || info.Holders[0].Remaining < ttl/2 || len(info.Waiters) != 1 {
+				if err != nil || len(info.Holders) != k.limit || info.Holders[0].Remaining < ttl-time.Since(start) || len(info.Waiters) != 1 {
 					t.Errorf("%s: %+v, %v", req.Key, info, err)
 				}
 				for suffix, least := range map[string]time.Duration{"": 80 * time.Minute, ":q": 80 * time.Minute, ":h": ttl / 2} {

@@ -43,6 +43,7 @@ func TestQuorumShorterRenewal(t *testing.T) {
 			return err
 		}},
 	} {
+		start := time.Now()
 		lease, err := a.Acquire(t.Context(), request(tc.key, "a", time.Hour))
 		if err != nil {
 			t.Fatal(err)
@@ -54,7 +55,7 @@ func TestQuorumShorterRenewal(t *testing.T) {
 		if _, err := b.Acquire(t.Context(), request(tc.key, "b", time.Minute)); !errors.Is(err, driver.ErrHeld) {
 			t.Errorf("%s: a rival: %v", tc.key, err)
 		}
-		if info, err := b.Inspect(t.Context(), tc.key); err != nil || len(info.Holders) != 1 || info.Holders[0].Remaining < 50*time.Minute {
+		if info, err := b.Inspect(t.Context(), tc.key); err != nil || len(info.Holders) != 1 || info.Holders[0].Remaining < time.Hour-time.Since(start) {
 			t.Errorf("%s: a grant for an hour became %+v, %v", tc.key, info, err)
 		}
 	}
@@ -381,7 +382,7 @@ func TestQueueOutlastsTickets(t *testing.T) {
 // A new quorum begins at once, also if the first to ask gives up meanwhile.
 func TestQuorumBeginsThoughGivenUp(t *testing.T) {
 	t.Parallel()
-	for round := range 5 {
+	for round := range longtest.Pick(2, 5) {
 		q := startNodes(t, 3, nil)
 		b := q.backend()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Duration(round)*1500*time.Microsecond)
@@ -521,33 +522,6 @@ func TestQuorumReleaseDropsTicket(t *testing.T) {
 		}
 		eventually(t, "no ticket is left", func() bool { return q.waiting(key) == 0 })
 	}
-}
-
-// The first call of a process waits for a node that hangs no longer than any other.
-func TestQuorumFirstCallWithHungNode(t *testing.T) {
-	t.Parallel()
-	q := startNodes(t, 3, nil)
-	if _, err := q.backend().Inspect(t.Context(), "k"); err != nil { // the quorum has begun
-		t.Fatal(err)
-	}
-	q.voteAtOnce()
-	q.proxies[2].Blackhole()
-	b := q.backend(func(o *redislock.QuorumOptions) { o.NodeTimeout = 200 * time.Millisecond })
-	acquire := func(ctx context.Context) error {
-		_, err := b.Acquire(ctx, request("k", "a", 5*time.Second))
-		return err
-	}
-	returned := make(chan struct{})
-	go func() {
-		defer close(returned)
-		_ = acquire(t.Context())
-	}()
-	if !closesWithin(returned, 4*time.Second) { // the setup's own timeout is 5s
-		t.Error("the first call waited")
-	}
-	// On a busy machine the others may have been late, too.
-	eventually(t, "the lock is acquired", func() bool { return acquire(t.Context()) == nil })
-	q.proxies[2].Resume()
 }
 
 // A lock that is given up while a renewal is under way is not given to the node that

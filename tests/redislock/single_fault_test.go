@@ -144,7 +144,7 @@ func TestSingleReleaseRefused(t *testing.T) {
 	r.clean()
 }
 
-// Locks that a server has forgotten are lost at the latest at their deadline,
+// Locks that a server has forgotten are lost at their next renewal,
 // waiters are served, and tokens go on rising.
 func TestSingleRestartWithoutData(t *testing.T) {
 	t.Parallel()
@@ -163,7 +163,9 @@ func TestSingleRestartWithoutData(t *testing.T) {
 	}
 	r.s.Restart()
 	for i, l := range locks {
-		r.lossOf(l)
+		if lost := r.lossOf(l); lost.Reason == dlm.ReasonExpired {
+			t.Errorf("no renewal found %q missing", l.Key)
+		}
 		next := closed(r, "a waiter is served", waits[i])
 		if next.Token <= l.Token {
 			t.Errorf("token %d follows %d", next.Token, l.Token)
@@ -202,14 +204,7 @@ func TestSingleLongPause(t *testing.T) {
 	next := r.later(r.plain(), "a", time.Minute)
 	r.queued(r.backend(redislock.Options{}), "a", 1)
 	r.s.Pause()
-	for _, l := range locks {
-		if lost := r.lossOf(l); lost.Reason != dlm.ReasonExpired {
-			t.Errorf("lost by %s", lost.Reason)
-		}
-		if early := time.Until(l.Deadline()); early > 0 {
-			t.Errorf("the loss was told %v before the deadline", early)
-		}
-	}
+	r.expire(locks...)
 	r.s.Resume()
 	got := closed(r, "the waiter is served", next)
 	if got.Token <= locks[0].Token {
@@ -366,9 +361,7 @@ func TestSingleBlackhole(t *testing.T) {
 				!errors.Is(err, dlm.ErrIndeterminate) && !errors.Is(err, dlm.ErrNotApplied) {
 				t.Errorf("a release without answer: %v", err)
 			}
-			if lost := r.lossOf(held); lost.Reason != dlm.ReasonExpired || time.Until(held.Deadline()) > 0 {
-				t.Errorf("%v %v before the deadline", lost, time.Until(held.Deadline()))
-			}
+			r.expire(held)
 			cancel()
 			if err := closed(r, "the wait ends", waits); !errors.Is(err, context.Canceled) || !errors.Is(err, dlm.ErrHeld) {
 				t.Errorf("a wait that was cancelled: %v", err)

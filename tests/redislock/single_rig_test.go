@@ -16,6 +16,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/redislock"
 	"github.com/go-dlm/dlm/driver"
+	testrig "github.com/go-dlm/dlm/tests/rig"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -327,26 +328,28 @@ func (l *load) stop() {
 	l.errs = nil
 }
 
-// lossOf waits for the loss of a lock, and checks that it is not later than it
-// may be: a busy machine gets a moment.
+// lossOf waits for the loss of a lock.
 func (r *rig) lossOf(l *dlm.Lock) *dlm.LostError {
 	r.Helper()
-	r.until("the lock is lost or past its deadline", func() bool {
-		select {
-		case <-l.Done():
-			return true
-		default:
-			return time.Now().After(l.Deadline())
-		}
-	})
-	if !closesWithin(l.Done(), 2500*time.Millisecond) {
-		r.Fatalf("no loss was reported %v after the deadline", time.Since(l.Deadline()))
-	}
+	closed(r, "the lock is lost", l.Done())
 	lost, ok := errors.AsType[*dlm.LostError](l.Err())
 	if !ok {
 		r.Fatalf("%v ended with %v", l, l.Err())
 	}
 	return lost
+}
+
+// expire asserts that locks whose server is unreachable from now on last until their
+// deadlines, which are at most a TTL away.
+func (r *rig) expire(locks ...*dlm.Lock) {
+	r.Helper()
+	now := time.Now()
+	for _, l := range locks {
+		testrig.Fixture{T: r.T}.EndsBy(l, now.Add(l.TTL), dlm.ReasonExpired)
+		if early := time.Until(l.Deadline()); early > 0 {
+			r.Errorf("%q was lost %v before its deadline", l.Key, early)
+		}
+	}
 }
 
 func (r *rig) held(locks ...*dlm.Lock) {

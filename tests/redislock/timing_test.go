@@ -42,17 +42,3 @@ func (d *manualDeadline) Err() error {
 		return nil
 	}
 }
-
-// closesWithin reports whether c is closed within a limit. It counts ticks, so the time
-// for which this process is stalled does not count.
-func closesWithin(c <-chan struct{}, limit time.Duration) bool {
-	const tick = 50 * time.Millisecond
-	for range limit / tick {
-		select {
-		case <-c:
-			return true
-		case <-time.After(tick):
-		}
-	}
-	return false
-}

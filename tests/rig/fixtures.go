@@ -132,16 +132,48 @@ func (f Fixture) StaysHeld(other dlm.LockManager, d time.Duration, l *dlm.Lock) 
 	}
 }
 
-// LostWithin asserts that l is lost within d, for one of the reasons if any are given.
-func (f Fixture) LostWithin(l *dlm.Lock, d time.Duration, reasons ...dlm.LostReason) {
+// Lost waits until l is lost, and asserts one of the reasons if any are given.
+func (f Fixture) Lost(l *dlm.Lock, reasons ...dlm.LostReason) {
 	f.Helper()
 	select {
 	case <-l.Done():
-	case <-time.After(d):
-		f.Fatalf("lock %q was not lost within %v", l.Key, d)
+	case <-time.After(Timeout):
+		f.Fatalf("lock %q was not lost", l.Key)
 	}
 	if lost, ok := errors.AsType[*dlm.LostError](l.Err()); !ok || len(reasons) > 0 && !slices.Contains(reasons, lost.Reason) {
 		f.Fatalf("lock %q ended with %v, want a loss with a reason in %q", l.Key, l.Err(), reasons)
+	}
+}
+
+// Succeeded asserts that next, which has just been granted, has a larger token than first
+// and began after its end.
+func (f Fixture) Succeeded(first, next *dlm.Lock) {
+	f.Helper()
+	if first.Err() == nil {
+		f.Errorf("two holders of %q: the first has %v left", first.Key, time.Until(first.Deadline()))
+	}
+	if next.Token <= first.Token {
+		f.Errorf("token %d of %q follows %d", next.Token, next.Key, first.Token)
+	}
+}
+
+// EndsBy waits until l is lost, and asserts that its deadline is not after latest.
+func (f Fixture) EndsBy(l *dlm.Lock, latest time.Time, reasons ...dlm.LostReason) {
+	f.Helper()
+	f.Lost(l, reasons...)
+	if late := l.Deadline().Sub(latest); late > 0 {
+		f.Errorf("the deadline of %q is %v too late", l.Key, late)
+	}
+}
+
+// LastedItsTTL asserts that l, which was requested and granted at these times and never
+// extended, has ended at its TTL minus the drift margin.
+func (f Fixture) LastedItsTTL(l *dlm.Lock, requested, granted time.Time) {
+	f.Helper()
+	f.Lost(l, dlm.ReasonExpired)
+	start := l.Deadline().Add(-(l.TTL - l.TTL/100 - time.Millisecond))
+	if start.Before(requested) || start.After(granted) {
+		f.Errorf("the lease counts from %v after the request, which took %v", start.Sub(requested), granted.Sub(requested))
 	}
 }
 

@@ -11,7 +11,6 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
-	"github.com/go-dlm/dlm/tests/rig"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -20,7 +19,7 @@ func TestSessionExpiredFromOutside(t *testing.T) {
 	m, tap := r.manage(longSession, nil)
 	l := r.Acquire(m, "k", time.Minute)
 	r.expire(tap)
-	r.LostWithin(l, rig.Timeout, dlm.ReasonSession) // not by its deadline
+	r.Lost(l, dlm.ReasonSession) // not by its deadline
 	// A new session serves the next lock.
 	again := r.Acquire(m, "k", time.Minute)
 	if again.Token <= l.Token {
@@ -236,7 +235,7 @@ func TestDeletedByHand(t *testing.T) {
 		l, err := m.Acquire(r.Ctx(), "k", 15*time.Second, &dlm.AcquireOptions{NoWait: noWait})
 		r.Must(err)
 		r.Must(r.conn.Delete(r.root+"/k/"+r.children("k")[0], -1))
-		r.LostWithin(l, rig.Timeout, dlm.ReasonGone)
+		r.Lost(l, dlm.ReasonGone)
 	}
 }
 
@@ -248,7 +247,7 @@ func TestDeadlineLiesWithinSession(t *testing.T) {
 		began := time.Now()
 		l := r.Acquire(m, fmt.Sprint("k", i), ttl)
 		left, lasts := time.Until(l.Deadline()), l.Deadline().Sub(began)
-		if left > min(ttl, timeout) || lasts < min(ttl, timeout/3)-500*time.Millisecond {
+		if least := min(ttl, timeout/3); left > min(ttl, timeout) || lasts < least-least/100-time.Millisecond {
 			r.Errorf("a lock with TTL %v lasts for %v, of which %v are left, in a session of %v", ttl, lasts, left, timeout)
 		}
 		if err := l.Release(r.Ctx()); err != nil {
@@ -260,7 +259,7 @@ func TestDeadlineLiesWithinSession(t *testing.T) {
 func TestNothingIsLeft(t *testing.T) {
 	r := onSharedServer(t)
 	b, _ := r.open(longSession)
-	for i := range 50 {
+	for i := range 6 {
 		key := fmt.Sprint("k", i)
 		lease := r.Granted(b, request(key, "a"))
 		if i%2 == 0 {

@@ -2,7 +2,6 @@ package zklock_test
 
 import (
 	"context"
-	"errors"
 	"testing"
 	"time"
 
@@ -19,13 +18,8 @@ func TestAutoRenewOffLastsTheTTL(t *testing.T) {
 	start := time.Now()
 	l := r.Acquire(m, "k", ttl)
 	acquired := time.Now()
-	r.Acquire(other, "k", time.Minute)
-	if !errors.Is(l.Err(), dlm.ErrLost) {
-		t.Errorf("the first lock has error %v, want ErrLost", l.Err())
-	}
-	if end := l.Deadline(); end.Sub(start) < ttl*95/100 || end.Sub(acquired) > ttl {
-		t.Errorf("the lock lasted %v, want %v", end.Sub(start), ttl)
-	}
+	r.Succeeded(l, r.Acquire(other, "k", time.Minute))
+	r.LastedItsTTL(l, start, acquired)
 }
 
 // A closed manager no longer calls Extend, but keeps the lock of a running function.
@@ -75,8 +69,5 @@ func TestShortenedSessionEndsItsLocksFirst(t *testing.T) {
 	r.StaysHeld(other, time.Second, l)
 	tap.Apply((*servers.Proxy).Blackhole)
 	defer tap.Apply((*servers.Proxy).Resume)
-	r.Acquire(other, "k", time.Hour)
-	if l.Err() == nil {
-		t.Errorf("two holders; the first one's deadline is in %v", time.Until(l.Deadline()))
-	}
+	r.Succeeded(l, r.Acquire(other, "k", time.Hour))
 }

@@ -61,14 +61,19 @@ func votesOnce(status int64, delay time.Duration) *fakeNode {
 	}}
 }
 
+// fakeClient returns a client that cannot connect.
+func fakeClient(t *testing.T, hook redis.Hook) *redis.Client {
+	c := redis.NewClient(&redis.Options{Dialer: func(context.Context, string, string) (net.Conn, error) { return nil, errDial }, Addr: "127.0.0.1:1"})
+	t.Cleanup(func() { c.Close() })
+	c.AddHook(hook)
+	return c
+}
+
 func fakeQuorum(t *testing.T, nodes ...*fakeNode) *Backend {
 	t.Helper()
 	var clients []redis.UniversalClient
 	for _, n := range nodes {
-		c := redis.NewClient(&redis.Options{Dialer: func(context.Context, string, string) (net.Conn, error) { return nil, errDial }, Addr: "127.0.0.1:1"})
-		t.Cleanup(func() { c.Close() })
-		c.AddHook(n)
-		clients = append(clients, c)
+		clients = append(clients, fakeClient(t, n))
 	}
 	b, err := New(clients, Options{NodeTimeout: 10 * time.Second, MaxTTL: time.Minute})
 	if err != nil {

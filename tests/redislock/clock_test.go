@@ -1,0 +1,107 @@
+package redislock_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/go-dlm/dlm/backends/redislock"
+	"github.com/go-dlm/dlm/driver"
+	testrig "github.com/go-dlm/dlm/tests/rig"
+	"github.com/go-dlm/dlm/tests/servers"
+)
+
+// scriptClock is a client hook that gives scripts a clock which only the test moves.
+// The server never sees the original scripts, so every call falls back to EVAL.
+type scriptClock struct {
+	strictKeys
+	micros atomic.Int64
+}
+
+func (c *scriptClock) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
+	return func(ctx context.Context, cmds []redis.Cmder) error {
+		micros := c.micros.Load()
+		now := fmt.Sprintf("({'%d', '%d'})", micros/1e6, micros%1e6)
+		for _, cmd := range cmds {
+			if cmd.Name() == "eval" {
+				source := strings.ReplaceAll(cmd.Args()[1].(string), "redis.call('TIME')", now)
+				cmd.Args()[1] = strings.ReplaceAll(source, "call('TIME')", now)
+			}
+		}
+		return next(ctx, cmds)
+	}
+}
+
+func (c *scriptClock) advance(d time.Duration) { c.micros.Add(d.Microseconds()) }
+
+// clockedClients returns a client for each server, and their scripts' clock.
+func clockedClients(t *testing.T, nodes ...*servers.Redis) ([]redis.UniversalClient, *scriptClock) {
+	clock := &scriptClock{}
+	clock.micros.Store(time.Now().UnixMicro())
+	clients := clientsOf(t, nodes, redis.Options{DialerRetries: 1, MaxRetries: -1})
+	for _, c := range clients {
+		c.AddHook(clock)
+	}
+	return clients, clock
+}
+
+// clockedQuorum returns two of three nodes. The third is dead, so that no request is
+// still on its way when a call returns.
+func clockedQuorum(t *testing.T) (*redislock.Quorum, []*servers.Redis, *scriptClock) {
+	nodes := servers.StartMasters(t, 3, nil)
+	clients, clock := clockedClients(t, nodes...)
+	q, err := redislock.NewQuorum(clients, &redislock.QuorumOptions{NodeTimeout: nodeTimeout, MaxTTL: time.Hour})
+	must(t, err)
+	t.Cleanup(func() { q.Close() })
+	_, err = q.Inspect(t.Context(), "k") // a new quorum needs all nodes
+	must(t, err)
+	nodes[2].Kill()
+	return q, nodes[:2], clock
+}
+
+func TestExactLeasesSingle(t *testing.T) {
+	t.Parallel()
+	clients, clock := clockedClients(t, servers.StartRedis(t, nil))
+	testrig.ExactLeases(t, backend(t, clients[0], redislock.Options{}), clock.advance)
+}
+
+func TestExactLeasesQuorum(t *testing.T) {
+	t.Parallel()
+	q, _, clock := clockedQuorum(t)
+	testrig.ExactLeases(t, q, clock.advance)
+}
+
+// hourWithMargin is a MaxTTL of an hour plus the margin for clock rates.
+const hourWithMargin = time.Hour + time.Hour/50
+
+func TestExactFailoverPause(t *testing.T) {
+	t.Parallel()
+	clients, clock := clockedClients(t, startGroup(t, 1).nodes[0])
+	b := backend(t, clients[0], safe)
+	wantPause(t, b, "for another")
+	clock.advance(hourWithMargin - time.Microsecond)
+	wantPause(t, b, "for another")
+	clock.advance(time.Microsecond)
+	grant(t, b, "free")
+}
+
+func TestExactQuarantine(t *testing.T) {
+	t.Parallel()
+	q, nodes, clock := clockedQuorum(t)
+	nodes[1].MustDo("FLUSHALL")
+	req := request("k", "a", time.Minute)
+	req.Enqueue = true // a request without a ticket would repeat its split vote for longer
+	for _, step := range []time.Duration{hourWithMargin - time.Microsecond, time.Microsecond} {
+		if _, err := q.Acquire(t.Context(), req); !errors.Is(err, driver.ErrHeld) {
+			t.Fatalf("Acquire during the quarantine = %v, want ErrHeld", err)
+		}
+		clock.advance(step)
+	}
+	mustAcquire(t, q, req)
+}
