@@ -42,7 +42,10 @@ func BuildDLM(dir string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), buildPatience)
 	defer cancel()
 	path := filepath.Join(dir, "dlm")
-	if out, err := exec.CommandContext(ctx, "go", "build", "-ldflags=-s -w", "-o", path, "github.com/go-dlm/dlm/cmd/dlm").CombinedOutput(); err != nil {
+	// Unlike go build, go run keeps the linked program in the build cache, so all test
+	// packages share one link. It "runs" the program by copying it to path.
+	build := exec.CommandContext(ctx, "go", "run", "-exec=cp", "github.com/go-dlm/dlm/cmd/dlm", path)
+	if out, err := build.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("building dlm: %w: %s", err, out)
 	}
 	return path, nil
