@@ -24,11 +24,20 @@ type Main struct {
 	LookupEnv func(name string) (string, bool)
 
 	clockOptions *clockskew.Options // of doctor --ntp; nil except in tests
+	system       system             // nil except in tests
 }
 
 // NewMain returns the command as the shell sees it.
 func NewMain() *Main {
 	return &Main{Out: os.Stdout, Err: os.Stderr, LookupEnv: os.LookupEnv}
+}
+
+// sys returns the operating system.
+func (m *Main) sys() system {
+	if m.system != nil {
+		return m.system
+	}
+	return hostSystem{}
 }
 
 // Run carries out one command line and returns the exit code.

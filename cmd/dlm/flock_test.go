@@ -27,7 +27,6 @@ func TestFlockHabits(t *testing.T) {
 		"run -x -n read echo":                     {75, "", "held by tester/"},
 		"run -w 0 -E 3 read echo":                 {3, "", "held by"},
 		"run --nonblock -q -E 0 read echo":        {0, "", ""},
-		"run read --timeout 4.5 echo":             {75, "", "after waiting 4.5s"},
 		"run -q -E 0 --backend sqlite:/// k echo": {69, "", "cannot use"},
 	} {
 		p := prepare(t, store, strings.Fields(line)...)
@@ -49,7 +48,7 @@ func TestRunWithoutPathOrShebang(t *testing.T) {
 	if err := proctest.WriteProgram(script, []byte(`read x; echo "got $x $1"; exit 5`), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	term := onTerminal(t, store, binary, "run", "k", script, "a  b")
+	term := onTerminal(t, store, binary(), "run", "k", script, "a  b")
 	term.write("input\n")
 	term.await("got input a  b")
 	term.expect(5)

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
-	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
 )
 
 // minClaimWindow leaves time to connect, however short --min-hold is.
@@ -65,7 +64,7 @@ func (j *job) releaseAfterMinHold(ctx context.Context) error {
 // stayUntil keeps this process, and with it the lock, alive. It returns false if
 // a signal or the loss of the lock cuts that short.
 func (j *job) stayUntil(ctx context.Context, end time.Time) bool {
-	if j.interrupted || j.tellTTY {
+	if j.interrupted || j.diedOfCtrlC {
 		return false
 	}
 	j.notice("the command has finished; keeping %s for %v more (--min-hold)", j.name, round(time.Until(end)))
@@ -84,17 +83,3 @@ func (j *job) stayUntil(ctx context.Context, end time.Time) bool {
 		return false
 	}
 }
-
-// schedule returns when to stop the command: before the lock expires, or at
-// --max-hold. The supervisor enforces it even if dlm itself is stopped.
-func (j *job) schedule() supervise.Schedule {
-	s := j.limits.schedule(j.lock)
-	if j.maxEnd != supervise.Never {
-		kill := j.maxEnd.Add(j.limits.notice())
-		s = supervise.Schedule{Term: min(s.Term, j.maxEnd), Kill: min(s.Kill, kill), Hard: min(s.Hard, kill.Add(maxLead))}
-	}
-	return s
-}
-
-// pastMaxHold reports whether --max-hold is why the command is being stopped.
-func (j *job) pastMaxHold() bool { return j.maxEnd != supervise.Never && j.sched.Term == j.maxEnd }

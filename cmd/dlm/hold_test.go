@@ -47,15 +47,12 @@ func TestMinHoldSkipsLateClaim(t *testing.T) {
 	}
 }
 
+// SIGKILL would be due after half an hour, so it is SIGTERM that ends the command.
 func TestMaxHold(t *testing.T) {
 	t.Parallel()
-	store, began := newStore(t), time.Now()
-	h := holdTree(t, store, "k", []string{"--max-hold", "10", "--grace", "3"}, everybody, family...)
-	h.says("--max-hold")
-	h.tree.Gone()
-	h.expect(124)
-	if took := time.Since(began); took < 11*time.Second {
-		t.Errorf("killed after %v, before --max-hold and the grace period", took)
-	}
+	store := newStore(t)
+	p := startDLM(t, store, "run", "--max-hold", "0.5", "--ttl", "1h", "--grace", "30m", "k", "sleep", "1000")
+	p.says("--max-hold")
+	p.expect(124)
 	startDLM(t, store, "run", "-n", "--max-hold", "1h", "k", "true").expect(0)
 }

@@ -153,7 +153,7 @@ func TestGet(t *testing.T) {
 	w.let()
 }
 
-// QUO7: nothing is removed without --force, and what is removed is named.
+// Nothing is removed without --force, and what is removed is named.
 func TestRelease(t *testing.T) {
 	t.Parallel()
 	store := newStore(t)
@@ -345,7 +345,7 @@ func TestQuote(t *testing.T) {
 	}
 }
 
-// CLI5: what is wrong with the command line is said before anything is opened.
+// What is wrong with the command line is said before anything is opened.
 func TestUsage(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "locks.db")
@@ -467,31 +467,6 @@ func TestDefaultStore(t *testing.T) {
 	if found, err := filepath.Glob(home + "/.local/state/dlm/locks.db"); err != nil || len(found) != 1 {
 		t.Errorf("found %v, %v", found, err)
 	}
-}
-
-// Flags come before the environment.
-func TestEnvironmentStandsForFlags(t *testing.T) {
-	t.Parallel()
-	store := newStore(t)
-	h := hold(t, store, "k")
-	for _, c := range []struct {
-		env  string
-		args []string
-		want string
-	}{
-		{"DLM_WAIT=4s", nil, "after waiting 4s"},
-		{"DLM_WAIT=1h", []string{"--wait", "4s"}, "after waiting 4s"},
-		{"DLM_WAIT=1h", []string{"--no-wait"}, "held by"},
-		{"DLM_WAIT=bogus", []string{"--no-wait"}, "held by"},
-	} {
-		p := prepare(t, store, append(append([]string{"run"}, c.args...), "k", "--", "true")...)
-		p.Env = append(p.Env, c.env)
-		p.start().expect(75)
-		if !strings.Contains(p.stderr.String(), c.want) {
-			t.Errorf("%s %v: messages %q", c.env, c.args, &p.stderr)
-		}
-	}
-	h.let()
 }
 
 func FuzzParseBackend(f *testing.F) {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io/fs"
 	"os"
-	"os/signal"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,6 +13,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/stop"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 )
@@ -28,22 +28,16 @@ type job struct {
 	args    []string
 	renewed chan struct{} // has room for one
 
-	maxEnd supervise.Instant // the end of --max-hold, or Never
-	limits limits
-	sched  supervise.Schedule // the last one
-	proc   *supervise.Process
-	tty    *supervise.Terminal // nil without a controlling terminal
+	plan *stop.Planner
+	proc child
+	tty  *supervise.Terminal // nil without a controlling terminal
 	// witness is set if the command is in dlm's process group.
 	witness *supervise.Witness
 
 	status      syscall.WaitStatus // of the command
 	exited      bool               // status is known
-	stopped     bool               // the command was stopped because of the schedule
-	crashed     bool               // the command was killed because its supervisor died
-	lost        bool               // the lock was lost before all had ended
-	overdue     bool               // the command was stopped by --max-hold
 	interrupted bool               // dlm received a signal to exit
-	tellTTY     bool               // the command died of Ctrl-C at the terminal
+	diedOfCtrlC bool               // the command died of Ctrl-C at the terminal
 	sawCtrlC    bool               // the witness has reported a SIGINT
 
 	mu       sync.Mutex // guards renewErr
@@ -64,7 +58,7 @@ func (j *job) run(ctx context.Context) error {
 	}
 	err := j.supervise(ctx)
 	closeManager(j.manager, timeouts.Close)
-	if j.tellTTY {
+	if j.diedOfCtrlC {
 		j.flush()
 		j.dieOfInterrupt()
 	}
@@ -113,7 +107,6 @@ func (j *job) supervise(ctx context.Context) error {
 	if err := j.beginMinHold(ctx); err != nil {
 		return beforeStart(err)
 	}
-	j.limits = newLimits(j.lock.TTL, j.opts.grace)
 	if err := j.openTerminal(); err != nil {
 		return j.notStarted(err)
 	}
@@ -146,21 +139,19 @@ func (j *job) start(ctx context.Context, path string, args []string) error {
 			return j.lock.Err()
 		}
 	}
-	if j.opts.maxHold > 0 {
-		j.maxEnd = supervise.Now().Add(j.opts.maxHold)
-	}
-	j.sched = j.schedule()
-	signal.Notify(j.signals, heeded(syscall.SIGWINCH)...)
+	sys, policy := j.app.sys(), stop.NewPolicy(j.lock.TTL, j.opts.grace)
+	j.plan = stop.NewPlanner(policy, j.opts.maxHold, sys.Now(), j.deadline())
+	sys.Notify(j.signals, syscall.SIGWINCH)
 	if !j.sharesGroup() {
-		signal.Notify(j.signals, heeded(syscall.SIGTSTP, syscall.SIGCONT)...)
+		sys.Notify(j.signals, syscall.SIGTSTP, syscall.SIGCONT)
 	}
 	foreground := j.mayHandOverTerminal()
-	proc, err := supervise.Start(supervise.Spec{
+	proc, err := sys.Start(supervise.Spec{
 		Path:       path,
 		Args:       args,
 		Env:        j.environ(),
-		Schedule:   j.sched,
-		Leftover:   j.limits.notice(),
+		Schedule:   j.plan.Schedule(),
+		Leftover:   policy.Notice(),
 		Foreground: foreground,
 		JoinGroup:  j.sharesGroup(),
 	})
@@ -189,7 +180,7 @@ func (j *job) notStarted(err error) error {
 		return exitWith(exitCannotRun, "%s: cannot be executed: %w", name, err)
 	case lost != nil:
 		return exitWith(exitLost, "%s; the command was not started", plainError(lost))
-	case errors.Is(err, supervise.ErrTooLate) && j.pastMaxHold():
+	case errors.Is(err, supervise.ErrTooLate) && j.plan.Terminating(j.app.sys().Now()) == stop.MaxHold:
 		return exitWith(exitMaxHold, "--max-hold passed before the command could start")
 	case errors.Is(err, supervise.ErrTooLate):
 		return exitWith(exitLost, "%s was not renewed in time; the command was not started", j.name)
@@ -222,7 +213,8 @@ func (j *job) environ() []string {
 	return append(env, vars...)
 }
 
-// loop accompanies the command until no process is left.
+// loop passes events between the lock, the planner and the supervisor until no
+// process is left.
 func (j *job) loop(ctx context.Context) {
 	lost, cancelled := j.lock.Done(), ctx.Done()
 	for {
@@ -231,14 +223,12 @@ func (j *job) loop(ctx context.Context) {
 			if !more {
 				return
 			}
-			j.happened(e)
+			j.handle(e)
 		case sig := <-j.signals:
 			j.interrupted = j.interrupted || slices.Contains(endings, sig)
 			j.forward(sig.(syscall.Signal))
 		case <-j.renewed:
-			if !j.lost {
-				j.reschedule(j.schedule())
-			}
+			j.reschedule()
 		case <-lost:
 			lost = nil
 			j.lose(j.lock.Err())
@@ -249,28 +239,31 @@ func (j *job) loop(ctx context.Context) {
 	}
 }
 
-func (j *job) reschedule(s supervise.Schedule) {
-	j.sched = s
-	j.proc.Reschedule(s)
+// deadline returns the lock's deadline on the supervisor's clock.
+func (j *job) deadline() stop.Instant {
+	// With the clock read first, a pause between the two readings makes the result earlier.
+	now := j.app.sys().Now()
+	return now.Add(time.Until(j.lock.Deadline()))
 }
 
-// happened takes note of an event.
-func (j *job) happened(e supervise.Event) {
+// reschedule sends the supervisor the schedule for the lock's current deadline.
+func (j *job) reschedule() { j.proc.Reschedule(j.plan.Renewed(j.deadline())) }
+
+// handle processes an event from the supervisor.
+func (j *job) handle(e supervise.Event) {
 	switch e.Kind {
 	case supervise.Stopped:
 		j.suspended(e.Signal)
-	case supervise.Ending:
-		if j.overdue = j.pastMaxHold(); j.overdue {
+	case supervise.Terminating:
+		switch j.plan.Terminating(j.app.sys().Now()) {
+		case stop.MaxHold:
 			j.say("the command has run for %v (--max-hold); stopping it", j.opts.maxHold)
-			break
-		}
-		j.stopped = true
-		if !j.lost {
+		case stop.NotRenewed:
 			j.say("%s", j.notRenewed())
 		}
 	case supervise.Exited:
 		j.status, j.exited = e.Status, true
-		j.tellTTY = e.Status.Signaled() && e.Status.Signal() == syscall.SIGINT && j.interruptedAtTerminal()
+		j.diedOfCtrlC = e.Status.Signaled() && e.Status.Signal() == syscall.SIGINT && j.interruptedAtTerminal()
 	case supervise.Leftovers:
 		j.notice("the command left processes behind; stopping them before releasing the lock")
 	case supervise.Stuck:
@@ -279,17 +272,15 @@ func (j *job) happened(e supervise.Event) {
 		if j.exited {
 			break
 		}
-		if supervise.Now() >= j.sched.Term {
-			j.stopped = true
+		if j.plan.SupervisorDied(j.app.sys().Now()) {
 			j.say("the supervisor of the command did not stop it in time; killing the command")
 		} else {
-			j.crashed = true
 			j.say("the supervisor of the command was killed; killing the command")
 		}
 	}
 }
 
-// notRenewed says that the schedule has come to its end.
+// notRenewed returns the message for a stop that failed renewals have caused.
 func (j *job) notRenewed() string {
 	s := j.name + " was not renewed in time; stopping the command before the lock expires"
 	j.mu.Lock()
@@ -302,12 +293,16 @@ func (j *job) notRenewed() string {
 
 // lose stops the command after the loss of the lock.
 func (j *job) lose(err error) {
-	j.lost = true
 	var reason dlm.LostReason
 	if loss, ok := errors.AsType[*dlm.LostError](err); ok {
 		reason = loss.Reason
 	}
-	j.reschedule(j.limits.lost(reason))
+	switch now := j.app.sys().Now(); reason {
+	case dlm.ReasonGone, dlm.ReasonTaken, dlm.ReasonSession:
+		j.proc.Reschedule(j.plan.Revoked(now))
+	default:
+		j.proc.Reschedule(j.plan.Expired(now))
+	}
 	why := map[dlm.LostReason]string{
 		dlm.ReasonExpired: "it was not renewed in time",
 		dlm.ReasonGone:    "it was removed from the store",
@@ -323,7 +318,7 @@ func (j *job) lose(err error) {
 // finish releases the lock when all processes are gone, and turns what happened
 // into the exit code.
 func (j *job) finish(ctx context.Context) error {
-	lost := j.lost || j.lock.Err() != nil
+	lost := j.lock.Err() != nil
 	if !lost {
 		err := j.releaseAfterMinHold(ctx)
 		if loss, ok := errors.AsType[*dlm.LostError](err); ok && loss.Reason != dlm.ReasonExpired {
@@ -335,13 +330,13 @@ func (j *job) finish(ctx context.Context) error {
 				j.name, max(j.lock.TTL, j.opts.minHold), plainError(err))
 		}
 	}
-	switch {
-	case lost, j.stopped:
-		j.tellTTY = false
+	switch cause := j.plan.Cause(); {
+	case lost, cause == stop.NotRenewed:
+		j.diedOfCtrlC = false
 		return &exitError{code: exitLost}
-	case j.overdue:
+	case cause == stop.MaxHold:
 		return &exitError{code: exitMaxHold}
-	case j.crashed, !j.exited:
+	case cause == stop.SupervisorKilled, !j.exited:
 		return &exitError{code: exitInternal} // said before
 	case j.status.Signaled():
 		return &exitError{code: exitSignal + int(j.status.Signal())}

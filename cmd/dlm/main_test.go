@@ -6,49 +6,57 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
+	"log"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/go-dlm/dlm/clockskew"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/proctest"
-	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
 	"github.com/go-dlm/dlm/internal/longtest"
+	"github.com/go-dlm/dlm/internal/signaltest"
 )
 
-// binary is the program under test, built once.
-var binary string
+// programDir holds the programs that the tests build.
+var programDir string
 
 func TestMain(m *testing.M) {
-	supervise.Init()
-	os.Exit(testMain(m))
+	signaltest.ResetForChildren()
+	var err error
+	if programDir, err = os.MkdirTemp("", "dlm-test-"); err != nil {
+		log.Fatal(err)
+	}
+	defer os.RemoveAll(programDir)
+	proctest.Program = filepath.Join(programDir, "playtest")
+	m.Run()
 }
 
-func testMain(m *testing.M) int {
-	dir, err := os.MkdirTemp("", "dlm-test-")
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		return 1
+// binary returns the path of dlm. The first call builds it and [proctest.Program], so
+// tests in virtual time need no build.
+//
+// Only `make test-long` builds them with the race detector, which makes each of the
+// many process starts several times as expensive.
+var binary = sync.OnceValue(func() string {
+	path := filepath.Join(programDir, "dlm")
+	for pkg, target := range map[string]string{".": path, "./internal/proctest/playtest": proctest.Program} {
+		// Unlike go build, go run keeps the linked program in the build cache.
+		args := []string{"run", "-buildvcs=false", "-ldflags=-X main.buildVersion=v9.8.7", "-exec=cp"}
+		if raceEnabled && longtest.Enabled {
+			args = append(args, "-race", "-gcflags=modernc.org/sqlite/lib=-race=false", "-gcflags=github.com/go-zookeeper/zk=-race=false")
+		}
+		if out, err := exec.Command("go", append(args, pkg, target)...).CombinedOutput(); err != nil {
+			log.Panicf("building %s: %v\n%s", pkg, err, out)
+		}
 	}
-	defer os.RemoveAll(dir)
-	binary = filepath.Join(dir, "dlm")
-	proctest.Program = filepath.Join(dir, "playtest")
-	args := []string{"build", "-buildvcs=false", "-ldflags=-X main.buildVersion=v9.8.7 " + longtest.CommandLinkFlags(), "-o", dir}
-	if raceEnabled {
-		args = append(args, "-race", "-gcflags=modernc.org/sqlite/lib=-race=false", "-gcflags=github.com/go-zookeeper/zk=-race=false")
-	}
-	if out, err := exec.Command("go", append(args, ".", "./internal/proctest/playtest")...).CombinedOutput(); err != nil {
-		fmt.Fprintf(os.Stderr, "go build: %v\n%s", err, out)
-		return 1
-	}
-	return m.Run()
-}
+	return path
+})
 
 // newStore names a store that does not exist yet.
 func newStore(t testing.TB) string {
@@ -89,7 +97,7 @@ func prepare(t testing.TB, store string, args ...string) *process {
 	}
 	t.Cleanup(func() { r.Close() })
 	p := &process{
-		Cmd: exec.Command(binary, args...), t: t,
+		Cmd: exec.Command(binary(), args...), t: t,
 		lines: bufio.NewReader(r), feed: w, ended: make(chan struct{}),
 	}
 	p.Env = environ("DLM_BACKEND=" + store)
@@ -100,7 +108,7 @@ func prepare(t testing.TB, store string, args ...string) *process {
 // start starts it.
 func (p *process) start() *process {
 	p.t.Helper()
-	err := p.Start()
+	err := proctest.Start(p.t, p.Cmd)
 	p.feed.Close()
 	if err != nil {
 		p.t.Fatal(err)
@@ -242,11 +250,18 @@ func queueTree(t testing.TB, store, key string, flags []string, behaviours ...st
 	return startTree(t, store, args, behaviours...)
 }
 
+// newTree prepares a command. The time for building it does not count as a hang.
+func newTree(t testing.TB) *proctest.Tree {
+	t.Helper()
+	binary()
+	return proctest.New(t)
+}
+
 // startTree starts a dlm whose command, which is appended to the arguments, has
 // these behaviours.
 func startTree(t testing.TB, store string, args []string, behaviours ...string) *holder {
 	t.Helper()
-	tree := proctest.New(t)
+	tree := newTree(t)
 	h := &holder{startDLM(t, store, append(args, tree.Args(behaviours...)...)...), tree}
 	go func() {
 		<-h.ended
@@ -272,12 +287,13 @@ func eventually(t testing.TB, condition func() bool) {
 	}
 }
 
-// within fails the test if more than most has passed since began. Only the long
-// suite applies the exact bound; the quick one allows for a busy machine.
-func within(t testing.TB, began time.Time, most time.Duration) {
-	t.Helper()
-	most += longtest.Pick(15*time.Second, 0)
-	if took := time.Since(began); took > most {
-		t.Errorf("took %v, more than %v", took, most)
+// wantWithdrawn checks that a dlm that gave up has left the queue, or has warned that the
+// store was too slow to confirm it.
+func (p *process) wantWithdrawn(store, key string) {
+	p.t.Helper()
+	for _, w := range get(p.t, store, key).Waiters {
+		if strings.Contains(w.Owner, ":"+strconv.Itoa(p.Process.Pid)+"/") && !isMessage(p.stderr.String(), "may still grant the request") {
+			p.t.Errorf("%s is still in the queue; messages %q", w.Owner, &p.stderr)
+		}
 	}
 }

@@ -42,10 +42,10 @@ func TestFallbackToDefaultFileWarns(t *testing.T) {
 		env, want string
 		args      []string
 	}{
-		{"X=", "", []string{"run", "k", binary, "ls"}},
+		{"X=", "", []string{"run", "k", binary(), "ls"}},
 		{"X=", "warning: --backend is empty", []string{"run", "-q", "--backend", "", "k", "true"}},
 		{"DLM_BACKEND=", "warning: DLM_BACKEND is empty", []string{"ls"}},
-		{"X=", "warning: the enclosing dlm run uses", []string{"--backend", newStore(t), "run", "k", binary, "ls"}},
+		{"X=", "warning: the enclosing dlm run uses", []string{"--backend", newStore(t), "run", "k", binary(), "ls"}},
 	} {
 		p := prepare(t, "", c.args...)
 		p.Env = environ("HOME="+home, c.env)
@@ -66,7 +66,7 @@ func TestGroupSharesFile(t *testing.T) {
 		drivertest.Skip(t, "needs root to run as other users")
 	}
 	dir := t.TempDir()
-	if err := errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.Chown(dir, 60001, 60001), os.Chmod(dir, 0o755), os.Chmod(filepath.Dir(binary), 0o755)); err != nil {
+	if err := errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.Chown(dir, 60001, 60001), os.Chmod(dir, 0o755), os.Chmod(filepath.Dir(binary()), 0o755)); err != nil {
 		t.Fatal(err)
 	}
 	path := dir + "/shared/locks.db"

@@ -22,7 +22,7 @@ func TestProgressAndLabel(t *testing.T) {
 	if msg := first.stderr.String(); !isMessage(msg, "s, position 1, held by my_job@") || strings.ContainsAny(msg, "\r\x1b") {
 		t.Errorf("got %q", msg)
 	}
-	term := onTerminal(t, store, "env", "TERM=xterm", binary, "run", "k", "echo", "started")
+	term := onTerminal(t, store, "env", "TERM=xterm", binary(), "run", "k", "echo", "started")
 	term.await("position 2, held by my_job@")
 	first.signal(syscall.SIGTERM)
 	term.await(clearLine + "dlm: waiting")
@@ -41,14 +41,14 @@ func TestRunDetectsWaitingForItself(t *testing.T) {
 		"run --slots 2 k -- DLM run --slots 2 k -- DLM run --slots 2 k true": 75,
 		"run k -- DLM --backend " + newStore(t) + " run k true":              0,
 	} {
-		code, _, msg := runDLM(t, store, strings.Fields(strings.ReplaceAll(line, "DLM", binary))...)
+		code, _, msg := runDLM(t, store, strings.Fields(strings.ReplaceAll(line, "DLM", binary()))...)
 		if code != want || isMessage(msg, "deadlock: k is held by an enclosing dlm run") != (want != 0) {
 			t.Errorf("%s: exit code %d: %s", line, code, msg)
 		}
 	}
 	// A slot that another process holds is worth waiting for.
 	other := hold(t, store, "k", "--slots", "2")
-	p := startDLM(t, store, "run", "--slots", "2", "k", "--", binary, "run", "--slots", "2", "k", "true")
+	p := startDLM(t, store, "run", "--slots", "2", "k", "--", binary(), "run", "--slots", "2", "k", "true")
 	p.says("waiting for")
 	other.let()
 	p.expect(0)

@@ -53,11 +53,9 @@ func (a *app) newRequest(opts *lockOptions, key string) (*request, error) {
 		messenger: newMessenger(a, opts.quiet), opts: opts, store: store, key: key, name: opts.describe(key),
 		enclosing: strings.Fields(held), began: time.Now(), signals: make(chan os.Signal, 32), queued: make(chan struct{}, 1),
 	}
-	signal.Notify(r.signals, heeded(append(slices.Clone(endings), syscall.SIGUSR1, syscall.SIGUSR2)...)...)
-	if !signal.Ignored(syscall.SIGPIPE) {
-		// Writing to a closed pipe must not kill dlm while it holds the lock.
-		signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
-	}
+	a.sys().Notify(r.signals, append(slices.Clone(endings), syscall.SIGUSR1, syscall.SIGUSR2)...)
+	// Writing to a closed pipe must not kill dlm while it holds the lock.
+	a.sys().Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	return r, nil
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/stop"
 )
 
 const runHelp = `Wait for the lock on KEY, run COMMAND, and release the lock when COMMAND and all
@@ -118,7 +119,7 @@ func (o *runOptions) resolve(a *app) error {
 	if err := cmp.Or(o.lockOptions.resolve(a), o.positiveDuration(a, "grace", "DLM_GRACE", &o.grace)); err != nil {
 		return err
 	}
-	switch lead := newLimits(o.ttl, o.grace).lead; {
+	switch lead := stop.NewPolicy(o.ttl, o.grace).Lead; {
 	case o.grace > 0 && (o.grace <= lead || o.grace > o.ttl/2):
 		return usageError("the grace period is %v, must be above %v (when SIGKILL is sent) and at most %v (half the TTL)",
 			o.grace, lead, o.ttl/2)

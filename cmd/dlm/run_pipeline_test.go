@@ -12,8 +12,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-
-	"github.com/go-dlm/dlm/cmd/dlm/internal/proctest"
 )
 
 // The scripts of a session. They report to the terminal, wherever their output goes.
@@ -222,7 +220,7 @@ func TestPipelineEndsAtCtrlC(t *testing.T) {
 // After a loss the command's descendants are stopped, and the rest of the job is left alone.
 func TestPipelineSurvivesItsCommand(t *testing.T) {
 	forEachPlacement(t, func(t *testing.T, s *session) {
-		tree := proctest.New(t)
+		tree := newTree(t)
 		args := tree.Args("child", "orphan", "daemon", "ready", "stay")
 		for i, arg := range args {
 			args[i] = shellQuote(arg)

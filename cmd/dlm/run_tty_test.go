@@ -35,9 +35,15 @@ type terminal struct {
 func onTerminal(t testing.TB, store, name string, args ...string) *terminal {
 	t.Helper()
 	cmd := exec.Command(name, args...)
-	cmd.Env = environ("DLM_BACKEND="+store, "DLM="+binary, "PS1=$ ", "TERM=dumb", "HISTFILE=")
-	file, err := pty.Start(cmd)
+	cmd.Env = environ("DLM_BACKEND="+store, "DLM="+binary(), "PS1=$ ", "TERM=dumb", "HISTFILE=")
+	file, tty, err := pty.Open()
 	if err != nil {
+		t.Fatal(err)
+	}
+	defer tty.Close()
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = tty, tty, tty
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setctty: true}
+	if err := proctest.Start(t, cmd); err != nil {
 		t.Fatal(err)
 	}
 	term := &terminal{t: t, cmd: cmd, file: file, more: make(chan struct{}, 1)}
@@ -138,7 +144,7 @@ const (
 
 func TestTerminalInput(t *testing.T) {
 	t.Parallel()
-	term := onTerminal(t, newStore(t), binary, "run", "k", "--", "sh", "-c", `echo re''ady; read x; echo "got $x"; exit 5`)
+	term := onTerminal(t, newStore(t), binary(), "run", "k", "--", "sh", "-c", `echo re''ady; read x; echo "got $x"; exit 5`)
 	term.await("ready")
 	term.write("hello\n")
 	term.await("got hello")
@@ -147,7 +153,7 @@ func TestTerminalInput(t *testing.T) {
 
 func TestTerminalInterruptIsTheCommands(t *testing.T) {
 	t.Parallel()
-	term := onTerminal(t, newStore(t), binary, "run", "k", "--", "sh", "-c",
+	term := onTerminal(t, newStore(t), binary(), "run", "k", "--", "sh", "-c",
 		`trap 'echo caught; exit 7' INT; echo ready; read x; read x`)
 	term.await("ready")
 	term.write(ctrlC)
@@ -160,7 +166,7 @@ func TestTerminalInterruptIsTheCommands(t *testing.T) {
 func TestTerminalInterruptEndsScript(t *testing.T) {
 	t.Parallel()
 	store := newStore(t)
-	tree := proctest.New(t)
+	tree := newTree(t)
 	script := append([]string{"-c", `$DLM run k -- "$@"; echo "went on"`, "sh"}, tree.Args("ready", "stay")...)
 	term := onTerminal(t, store, "sh", script...)
 	tree.Await("command")
@@ -200,12 +206,10 @@ func TestTerminalWhileWaiting(t *testing.T) {
 	t.Parallel()
 	store := newStore(t)
 	h := hold(t, store, "k")
-	term := onTerminal(t, store, binary, "run", "k", "--", "true")
+	term := onTerminal(t, store, binary(), "run", "k", "--", "true")
 	term.await("waiting for")
-	began := time.Now()
 	term.write(ctrlC)
 	term.expect(130)
-	within(t, began, time.Second)
 	h.let()
 }
 

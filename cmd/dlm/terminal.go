@@ -22,7 +22,7 @@ import (
 
 // openTerminal finds the controlling terminal and chooses the command's group.
 func (j *job) openTerminal() (err error) {
-	if j.tty = supervise.OpenTerminal(); j.tty == nil || !supervise.CanJoinGroup() {
+	if j.tty = j.app.sys().OpenTerminal(); j.tty == nil || !supervise.CanJoinGroup() {
 		return nil
 	}
 	// The shell may not have started the rest of a pipeline yet.
@@ -61,7 +61,10 @@ func (j *job) preventEndlessSuspension() {
 // interruptedAtTerminal reports whether the command's SIGINT may have been a Ctrl-C.
 func (j *job) interruptedAtTerminal() bool {
 	if j.sharesGroup() {
-		return j.sawCtrlC || j.witness.Saw(syscall.SIGINT) != supervise.Never
+		if !j.sawCtrlC {
+			_, j.sawCtrlC = j.witness.Saw(syscall.SIGINT)
+		}
+		return j.sawCtrlC
 	}
 	return j.inForeground()
 }
@@ -96,12 +99,13 @@ func (j *job) forwardInSharedGroup(sig syscall.Signal) {
 		_ = unix.Kill(0, unix.SIGCONT)
 		return
 	}
-	seen := supervise.Never
-	if !j.exited {
-		seen = j.witness.Saw(sig)
+	if j.exited {
+		j.proc.Signal(sig)
+		return
 	}
-	j.sawCtrlC = j.sawCtrlC || sig == syscall.SIGINT && seen != supervise.Never
-	if seen > j.proc.Began() {
+	at, seen := j.witness.Saw(sig)
+	j.sawCtrlC = j.sawCtrlC || seen && sig == syscall.SIGINT
+	if seen && at > j.proc.Began() {
 		j.proc.SignalOutsideGroup(sig)
 	} else {
 		j.proc.Signal(sig)
@@ -144,15 +148,14 @@ func (j *job) suspended(sig syscall.Signal) {
 // suspend stops this process and its group, until the shell continues them.
 func (j *job) suspend() {
 	j.restoreTerminal()
-	// The command may be resumed until the deadline, so put that off. And a
-	// process must not be stopped in the middle of a call to the store, where
-	// it could keep others waiting: the next one is not due for a while now.
+	// Renew first. That gives the longest pause, and keeps dlm from being suspended
+	// in the middle of a renewal, where it could block other users of the store.
 	ctx, cancel := context.WithTimeout(context.Background(), storeTimeout)
 	defer cancel()
 	if j.lock.Extend(ctx, j.lock.TTL) == nil {
-		j.reschedule(j.schedule())
+		j.reschedule()
 	}
-	_ = supervise.Suspend()
+	_ = j.app.sys().Suspend()
 }
 
 // dieOfInterrupt ends this process as Ctrl-C ends one. If the command has a group

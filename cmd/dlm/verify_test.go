@@ -56,7 +56,6 @@ func TestVerifyInterrupted(t *testing.T) {
 	store := newStore(t)
 	ok(t, store, "acquire", "--ttl=1h", "app/own")
 	p := prepare(t, store, "verify", "--connect-timeout=1m", "--duration=1h", "--prefix=app/")
-	p.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	p.start().says("of 1h0m0s: ")
 	eventually(t, func() bool { return regexp.MustCompile(`\napp/\w{10}/`).MatchString(ok(t, store, "ls")) })
 	if err := syscall.Kill(-p.Process.Pid, syscall.SIGTERM); err != nil {

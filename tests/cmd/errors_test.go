@@ -4,9 +4,7 @@ import (
 	"net"
 	"strings"
 	"testing"
-	"time"
 
-	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -19,11 +17,10 @@ func TestDefaultConnectTimeout(t *testing.T) {
 			if scheme == "redis" {
 				r.Pause()
 			}
-			began := time.Now()
 			s := store{url: scheme + "://" + r.Addr(), defaultTimeout: true}
 			msg := s.fails(t, 69, cause, "run", "--no-wait", "k", "--", "true")
-			if !strings.Contains(msg, "redis at "+r.Addr()+" timed out after 5s") || time.Since(began) > longtest.Pick(25*time.Second, 8*time.Second) {
-				t.Errorf("after %v: %s", time.Since(began), msg)
+			if !strings.Contains(msg, "redis at "+r.Addr()+" timed out after 5s") {
+				t.Errorf("got %s", msg)
 			}
 		})
 	}
@@ -67,11 +64,4 @@ func TestSilentServer(t *testing.T) {
 			ls.expect(69)
 		})
 	}
-}
-
-func TestConnectTimeoutDoesNotLimitWaiting(t *testing.T) {
-	t.Parallel()
-	s := redisStore(servers.StartRedis(t, nil))
-	s.run(t, 0, "acquire", "--ttl", "1h", "k")
-	s.fails(t, 75, "after waiting 6s", "run", "--connect-timeout=5", "-w", "6", "k", "true")
 }

@@ -7,38 +7,32 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
-	"github.com/go-dlm/dlm/internal/longtest"
+	"github.com/go-dlm/dlm/internal/signaltest"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
 // binary is the command, built once.
 var binary string
 
-func TestMain(m *testing.M) { os.Exit(testMain(m)) }
-
-func testMain(m *testing.M) int {
+func TestMain(m *testing.M) {
+	signaltest.ResetForChildren()
 	dir, err := os.MkdirTemp("", "dlm-cmd-")
 	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		return 1
+		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	binary = filepath.Join(dir, "dlm")
-	build := exec.Command("go", "build", "-buildvcs=false", "-ldflags="+longtest.CommandLinkFlags(), "-o", binary, ".")
-	build.Dir = filepath.Join("..", "..", "cmd", "dlm")
-	if out, err := build.CombinedOutput(); err != nil {
-		fmt.Fprintf(os.Stderr, "go build: %v\n%s", err, out)
-		return 1
+	if binary, err = servers.BuildDLM(dir); err != nil {
+		log.Panic(err)
 	}
-	return m.Run()
+	m.Run()
 }
 
 // patience is for waits that only a fault makes long.
@@ -73,7 +67,9 @@ func (s store) start(t testing.TB, args ...string) *process {
 	if !s.defaultTimeout {
 		args = append([]string{patient}, args...)
 	}
-	cmd := exec.Command(binary, args...)
+	cmd := servers.ChildCommand(t.Context(), binary, args...)
+	// In its own session, dlm behaves the same whether or not the test has a terminal.
+	cmd.SysProcAttr.Setpgid, cmd.SysProcAttr.Setsid = false, true
 	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), "DLM_BACKEND=" + s.url}, s.env...)
 	p := &process{Cmd: cmd, t: t, ended: make(chan struct{})}
 	pipe := func() (r, w *os.File) {
@@ -101,8 +97,7 @@ func (s store) start(t testing.TB, args ...string) *process {
 		close(p.ended)
 	}()
 	t.Cleanup(func() {
-		_ = cmd.Process.Kill() // it may have ended
-		<-p.ended
+		<-p.ended // t.Context has ended, which kills it
 		stdin.Close()
 		stdout.Close()
 		stderr.Close()
@@ -195,6 +190,7 @@ func (s store) run(t testing.TB, code int, args ...string) string {
 	t.Helper()
 	p := s.start(t, args...)
 	p.stdin.Close()
+	p.hurry()
 	out, err := io.ReadAll(p.stdout)
 	if err != nil {
 		t.Fatal(err)

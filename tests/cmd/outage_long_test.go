@@ -4,6 +4,9 @@ package cmd_test
 
 import "testing"
 
+// shortConnectTimeout gives the default of ten retries, which last at most 13s.
+const shortConnectTimeout = "--connect-timeout=4900ms"
+
 func TestLastingFailureEndsAWaitWith69(t *testing.T) {
 	forEachFailure(t, func(t *testing.T, s failingStore) {
 		s.run(t, 0, "acquire", "--ttl", "1h", "k")

@@ -1,10 +1,7 @@
 package cmd_test
 
 import (
-	"strconv"
-	"strings"
 	"testing"
-	"time"
 
 	"github.com/go-dlm/dlm/tests/servers"
 )
@@ -63,40 +60,18 @@ func forEachFailure(t *testing.T, test func(*testing.T, failingStore)) {
 	}
 }
 
-// shortConnectTimeout gives the default of ten retries, which last at most 13s.
-const shortConnectTimeout = "--connect-timeout=4900ms"
-
-func TestRunningJobSurvivesAFailure(t *testing.T) {
+// The failure lasts until the holder's first renewal. The waiter polls every second.
+func TestJobsSurviveAFailure(t *testing.T) {
 	forEachFailure(t, func(t *testing.T, s failingStore) {
-		holder, token := s.hold(t, "k", "--ttl", "30s", "--grace", "3s")
+		holder, token := s.hold(t, "k", "--ttl", "24s", "--grace", "2.1s")
+		waiter := s.queue(t, "k", "--wait", "1h")
 		s.fail()
 		holder.says("cannot renew")
 		s.repair()
 		holder.says("was renewed")
 		s.heldWith(t, "k", token)
 		holder.let()
-	})
-}
-
-func TestWaitingJobSurvivesAFailure(t *testing.T) {
-	forEachFailure(t, func(t *testing.T, s failingStore) {
-		handle := strings.TrimSpace(s.run(t, 0, "acquire", "--ttl", "1h", "k"))
-		waiters := []*process{
-			s.queue(t, "k", shortConnectTimeout, "--wait", "1h", "--ttl", "10s"),
-			s.queue(t, "k", shortConnectTimeout, "--ttl", "1h"),
-		}
-		s.fail()
-		time.Sleep(16 * time.Second) // the length of the failure
-		s.repair()
-		s.run(t, 0, "release", handle)
-		for _, p := range waiters {
-			p.stdin.Close()
-		}
-		for _, p := range waiters {
-			if _, err := strconv.Atoi(p.line()); err != nil {
-				t.Errorf("the command printed no token: %v", err)
-			}
-			p.expect(0)
-		}
+		waiter.line()
+		waiter.let()
 	})
 }

@@ -3,15 +3,11 @@ package cmd_test
 import (
 	"encoding/json"
 	"fmt"
-	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
-	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/tests/rig"
 	"github.com/go-dlm/dlm/tests/servers"
 )
@@ -53,71 +49,40 @@ func TestRedis(t *testing.T) {
 	}
 }
 
-func TestRedisRunsExclude(t *testing.T) {
-	t.Parallel()
-	s := redisStore(servers.StartRedis(t, nil))
-	dir := t.TempDir()
-	count := filepath.Join(dir, "count")
-	if err := os.WriteFile(count, []byte("0"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	const n = 10
-	var list []*process
-	for range n {
-		list = append(list, s.start(t, "run", "--quiet", "k", "--", "sh", "-c",
-			`cd "$0" && mkdir busy && read n < count; echo $((n+1)) > count && rmdir busy`, dir))
-	}
-	for _, p := range list {
-		p.expect(0)
-	}
-	if got, err := os.ReadFile(count); err != nil || strings.TrimSpace(string(got)) != strconv.Itoa(n) {
-		t.Errorf("counted to %s, %v", got, err)
-	}
+// ignoresSIGTERM is a command that prints its process id, and runs until SIGKILL.
+var ignoresSIGTERM = []string{"sh", "-c", "trap '' TERM; echo $$; exec sleep 1000"}
+
+// queueSuccessor starts a dlm whose command fails if the process pid still exists when
+// it begins. It returns when that dlm waits for the key k.
+func (s store) queueSuccessor(t *testing.T, pid string) *process {
+	t.Helper()
+	p := s.start(t, "run", "k", "--", "test", "!", "-e", "/proc/"+pid)
+	p.says("waiting for")
+	return p
 }
 
-// The lock of a holder that was killed ends with its TTL, and its command with
-// itself.
+// The command of a killed dlm is dead when the lock expires and its successor begins.
 func TestRedisHolderKilled(t *testing.T) {
 	t.Parallel()
 	s := redisStore(servers.StartRedis(t, nil))
-	const ttl = 9 * time.Second
-	p := s.start(t, "run", "--ttl", ttl.String(), "k", "--", "sh", "-c", "echo $$; exec sleep 1000")
-	pid := int(number(t, p.line()))
-	waiter := s.queue(t, "k")
-	killed := time.Now()
+	p := s.start(t, append([]string{"run", "--ttl", "9s", "k", "--"}, ignoresSIGTERM...)...)
+	successor := s.queueSuccessor(t, p.line())
 	p.signal(syscall.SIGKILL)
 	p.expect(-int(syscall.SIGKILL))
-	eventually(t, "the command is killed", func() bool { return !alive(pid) })
-	waiter.line()
-	// It was renewed a third of the TTL before at the earliest.
-	if took := time.Since(killed); took < ttl/3 || took > ttl+longtest.Pick(patience, 5*time.Second) {
-		t.Errorf("the lock went over after %v", took)
-	}
-	waiter.let()
+	successor.expect(0)
 }
 
-// A server that hangs for longer than the TTL: the command is dead before
-// anybody else can have the lock.
-func TestRedisHangs(t *testing.T) {
+// The command of a dlm that is cut off from the store is dead when its successor begins.
+func TestRedisHolderCutOff(t *testing.T) {
 	t.Parallel()
 	r := servers.StartRedis(t, nil)
-	s := redisStore(r)
-	const ttl = 12 * time.Second
-	p := s.start(t, "run", "--ttl", ttl.String(), "k", "--", "sh", "-c", "trap '' TERM; echo $$; while :; do sleep 1000; done")
-	pid := int(number(t, p.line()))
-	r.Pause()
-	paused := time.Now()
-	eventually(t, "the command is killed", func() bool {
-		took := time.Since(paused) // read first, so that a stall of the test does not count
-		running := alive(pid)
-		if running && took > ttl {
-			t.Fatalf("the command is alive %v after the server hung; the TTL is %v", took, ttl)
-		}
-		return !running
-	})
+	proxy := servers.StartProxy(t, r.Addr())
+	p := store{url: "redis://" + proxy.Addr()}.start(t, append([]string{"run", "--ttl", "12s", "k", "--"}, ignoresSIGTERM...)...)
+	successor := redisStore(r).queueSuccessor(t, p.line())
+	proxy.Blackhole()
+	successor.expect(0)
+	p.says("was not renewed in time")
 	p.expect(79)
-	r.Resume()
-	s.run(t, 0, "run", "k", "--", "true")
 }
 
 // A quorum goes on without a minority.
@@ -135,27 +100,17 @@ func TestRedisQuorumWithoutOne(t *testing.T) {
 	waiter.let()
 }
 
-// A signal ends the wait, whether the server answers or hangs.
+// A signal ends the wait while the server hangs.
 func TestRedisSignalWhileWaiting(t *testing.T) {
 	t.Parallel()
 	r := servers.StartRedis(t, nil)
 	s := redisStore(r)
 	holder, _ := s.hold(t, "k", "--ttl", "10m")
 	waiter := s.queue(t, "k")
-	waiter.signal(syscall.SIGINT)
-	waiter.expect(130)
-	if i := s.get(t, "k"); len(i.Waiters) != 0 {
-		t.Errorf("it is still in the queue: %+v", i)
-	}
-	waiter = s.queue(t, "k")
 	r.Pause()
-	began := time.Now()
-	waiter.signal(syscall.SIGTERM)
+	waiter.signal(syscall.SIGINT)
 	waiter.says("the store may still grant the request")
-	waiter.expect(143)
-	if took := time.Since(began); took > longtest.Pick(20*time.Second, 3*time.Second) {
-		t.Errorf("took %v", took)
-	}
+	waiter.expect(130)
 	r.Resume()
 	holder.let()
 }

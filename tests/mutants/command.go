@@ -1,4 +1,93 @@
 package main
 
-// commandMutants are bugs in the command.
-var commandMutants = []mutant{}
+// commandMutants are bugs in how dlm run stops its command.
+var commandMutants = []mutant{
+	{
+		name: "command/lost-lock-does-not-stop-the-command",
+		file: "cmd/dlm/job.go",
+		old:  "j.proc.Reschedule(j.plan.Revoked(now))",
+		new:  "j.plan.Revoked(now)",
+		pkg:  "./cmd/dlm",
+		test: "^TestLostLockStopsTheCommand$",
+	},
+	{
+		name: "command/renewal-does-not-reach-the-supervisor",
+		file: "cmd/dlm/job.go",
+		old:  "j.proc.Reschedule(j.plan.Renewed(j.deadline()))",
+		new:  "j.plan.Renewed(j.deadline())",
+		pkg:  "./cmd/dlm",
+		test: "^TestRenewalsMoveTheStop$",
+	},
+	{
+		name: "command/stopped-command-reports-success",
+		file: "cmd/dlm/job.go",
+		old:  "case lost, cause == stop.NotRenewed:",
+		new:  "case lost:",
+		pkg:  "./cmd/dlm",
+		test: "^TestStoppedCommandCannotReportSuccess$",
+	},
+	{
+		name: "command/fallback-kill-after-expiry",
+		file: "cmd/dlm/internal/stop/policy.go",
+		old:  "deadline.Add(-p.Lead / 2)",
+		new:  "deadline.Add(p.Lead / 2)",
+		pkg:  "./cmd/dlm/internal/stop",
+		test: "^TestScheduleBeforeExpiry$",
+	},
+	{
+		name: "command/sigkill-at-expiry",
+		file: "cmd/dlm/internal/stop/policy.go",
+		old:  "deadline.Add(-p.Lead),",
+		new:  "deadline,",
+		pkg:  "./cmd/dlm/internal/stop",
+		test: "^TestScheduleBeforeExpiry$",
+	},
+	{
+		name: "command/full-grace-after-forced-release",
+		file: "cmd/dlm/internal/stop/planner.go",
+		old:  "min(revokedNotice, p.policy.Notice())",
+		new:  "p.policy.Notice()",
+		pkg:  "./cmd/dlm/internal/stop",
+		test: "^TestLoss$",
+	},
+	{
+		name: "command/renewal-undoes-a-loss",
+		file: "cmd/dlm/internal/stop/planner.go",
+		old:  "\tp.cause = Lost\n",
+		new:  "",
+		pkg:  "./cmd/dlm/internal/stop",
+		test: "^TestLoss$",
+	},
+	{
+		name: "command/late-renewal-delays-sigkill",
+		file: "cmd/dlm/internal/stop/enforcer.go",
+		old:  "s = earliest(s, e.schedule)",
+		new:  "s = earliest(s, s)",
+		pkg:  "./cmd/dlm/internal/stop",
+		test: "^TestStopIsNeverDelayed$",
+	},
+	{
+		name: "command/supervisor-acts-on-an-old-schedule",
+		file: "cmd/dlm/internal/supervise/shim.go",
+		old:  "\tnow := s.now()\n\ts.receive()\n",
+		new:  "\ts.receive()\n\tnow := s.now()\n",
+		pkg:  "./cmd/dlm/internal/supervise",
+		test: "^TestShimStoppedAndContinued$",
+	},
+	{
+		name: "command/command-outlives-a-killed-dlm",
+		file: "cmd/dlm/internal/supervise/shim.go",
+		old:  "s.enforcer.PlannerDied()",
+		new:  "",
+		pkg:  "./cmd/dlm/internal/supervise",
+		test: "^TestShimKillsWhenTheCallerDies$",
+	},
+	{
+		name: "command/fallback-timer-follows-sigkill",
+		file: "cmd/dlm/internal/supervise/process.go",
+		old:  "s.Fallback.Sub(p.now())",
+		new:  "s.Kill.Sub(p.now())",
+		pkg:  "./cmd/dlm/internal/supervise",
+		test: "^TestFallbackFiresOnTime$",
+	},
+}

@@ -19,6 +19,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // marker is the first argument of a test binary that plays a command.
@@ -37,7 +39,8 @@ func Init() {
 }
 
 // Tree is a command and the processes that it starts, seen from the test. All
-// of them hold a named pipe open, so that the test sees the end of the last.
+// of them hold a named pipe open, so that the test sees the end of the last. They
+// exit when the test closes its end.
 type Tree struct {
 	// Pids are the process numbers by name: "command" is the first process,
 	// the others are named after the behaviour that started them.
@@ -68,6 +71,7 @@ func New(t testing.TB) *Tree {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { pipe.Close() })
+	_ = pipe.SetReadDeadline(time.Now().Add(hangLimit)) // not every system supports it
 	tr := &Tree{t: t, path: path, Pids: map[string]int{}, lines: bufio.NewScanner(pipe), open: open}
 	t.Cleanup(tr.NoMore)
 	return tr
@@ -99,7 +103,7 @@ func (tr *Tree) Await(names ...string) {
 	left := slices.Clone(names)
 	for len(left) > 0 {
 		if !tr.lines.Scan() {
-			tr.t.Fatalf("all processes are gone before %v were ready", left)
+			tr.t.Fatalf("%v did not become ready; read error: %v", left, tr.lines.Err())
 		}
 		var name string
 		var pid, parent int
@@ -122,6 +126,9 @@ func (tr *Tree) Gone() {
 	tr.t.Helper()
 	for tr.lines.Scan() {
 		tr.t.Errorf("unexpected report %q", tr.lines.Text())
+	}
+	if err := tr.lines.Err(); err != nil {
+		tr.t.Fatalf("%v still run: %v", tr.Living(), err)
 	}
 }
 
@@ -146,10 +153,11 @@ func play(pipe string, behaviours []string) {
 	var err error
 	if fd, e := strconv.Atoi(pipe); e == nil {
 		held = os.NewFile(uintptr(fd), "pipe")
-	} else if held, err = os.OpenFile(pipe, os.O_WRONLY, 0); err != nil {
+	} else if held, err = os.OpenFile(pipe, os.O_WRONLY|syscall.O_NONBLOCK, 0); err != nil {
 		panic(err)
 	}
 	w := held
+	go exitWithTest(w.Fd())
 	signals := make(chan os.Signal, 16)
 	signal.Notify(signals, syscall.SIGUSR1)
 	name := "command"
@@ -207,6 +215,15 @@ func play(pipe string, behaviours []string) {
 			panic("unknown behaviour " + b)
 		}
 	}
+}
+
+// exitWithTest ends this process when the test has closed the pipe, or has died.
+func exitWithTest(pipe uintptr) {
+	// Without events, poll reports only errors, such as a pipe without a reader.
+	for fds := []unix.PollFd{{Fd: int32(pipe)}}; fds[0].Revents == 0; {
+		_, _ = unix.Poll(fds, -1) // interrupted by signals
+	}
+	os.Exit(1)
 }
 
 // WriteProgram writes a file that a test will execute. A fork by a parallel test

@@ -8,9 +8,8 @@
 //
 //	caller ──socket──> shim ──> command ──> whatever the command starts
 //
-// The shim knows by when the command must be gone: the caller sends it a
-// [Schedule], and a new one whenever the deadline has moved. It waits for the
-// command, and reports to the caller what becomes of it.
+// The caller sends the shim a [stop.Schedule], and a new one whenever the deadline
+// moves. The shim carries it out with a [stop.Enforcer], and reports each [Event].
 //
 //   - At Schedule.Term the shim sends SIGTERM to the command's process group
 //     and to all its descendants, at Schedule.Kill SIGKILL. It does so by the
@@ -19,8 +18,8 @@
 //     (SIGSTOP, a debugger) cannot keep its command past the deadline.
 //   - If the caller dies, however that comes about, the socket closes and the
 //     shim kills everything at once.
-//   - If the shim dies, or has not done its work at Schedule.Hard (because it
-//     is stopped itself, say), the caller kills everything.
+//   - If the shim dies, or has not done its work at Schedule.Fallback (because
+//     it is stopped itself, say), the caller kills everything.
 //   - When the command has ended and processes that it started are left, they
 //     have a second to end by themselves; then they too get SIGTERM, and
 //     SIGKILL after Spec.Leftover.

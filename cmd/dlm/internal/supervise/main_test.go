@@ -15,7 +15,9 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/cmd/dlm/internal/proctest"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/stop"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
+	"github.com/go-dlm/dlm/internal/signaltest"
 )
 
 // The test binary plays all parts: caller, shim and command.
@@ -26,26 +28,27 @@ func TestMain(m *testing.M) {
 		caller(os.Args[2])
 		os.Exit(0)
 	}
+	signaltest.ResetForChildren()
 	os.Exit(m.Run())
 }
 
 // order is what the helper "caller" is told to run.
 type order struct {
-	Path             string
-	Args             []string
-	Term, Kill, Hard time.Duration // from now; 0 means never
-	Leftover         time.Duration
+	Path                 string
+	Args                 []string
+	Term, Kill, Fallback time.Duration // from now; 0 means never
+	Leftover             time.Duration
 }
 
-func (o order) schedule() supervise.Schedule {
+func (o order) schedule() stop.Schedule {
 	now := supervise.Now()
-	at := func(d time.Duration) supervise.Instant {
+	at := func(d time.Duration) stop.Instant {
 		if d == 0 {
 			d = time.Hour
 		}
 		return now.Add(d)
 	}
-	return supervise.Schedule{Term: at(o.Term), Kill: at(o.Kill), Hard: at(o.Hard)}
+	return stop.Schedule{Term: at(o.Term), Kill: at(o.Kill), Fallback: at(o.Fallback)}
 }
 
 // news is what the helper "caller" prints, one JSON object a line.
@@ -55,7 +58,7 @@ type news struct {
 	Signal int
 	Error  string
 	Shim   int
-	At     supervise.Instant
+	At     stop.Instant
 }
 
 // caller runs a command and prints what happens. Lines on its standard input
@@ -89,7 +92,7 @@ func caller(arg string) {
 		}
 	}()
 	kinds := map[supervise.EventKind]string{
-		supervise.Stopped: "stopped", supervise.Ending: "ending", supervise.Exited: "exited", supervise.Stuck: "stuck",
+		supervise.Stopped: "stopped", supervise.Terminating: "terminating", supervise.Exited: "exited", supervise.Stuck: "stuck",
 		supervise.Leftovers: "leftovers", supervise.ShimDied: "shim died", supervise.Done: "done",
 	}
 	for e := range p.Events() {
@@ -149,7 +152,7 @@ func start(t *testing.T, o order, options ...func(*exec.Cmd)) *run {
 		t.Fatal(err)
 	}
 	r.out = bufio.NewScanner(out)
-	if err := r.cmd.Start(); err != nil {
+	if err := proctest.Start(t, r.cmd); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
@@ -189,14 +192,6 @@ func (r *run) tell(line string) {
 	if _, err := io.WriteString(r.in, line+"\n"); err != nil {
 		r.t.Fatal(err)
 	}
-}
-
-// reachesShim waits until the shim has received all that was told before. The
-// command's next behaviours must be "usr1" and "ready".
-func (r *run) reachesShim() {
-	r.t.Helper()
-	r.tell("signal 10")
-	r.Await("command")
 }
 
 func (r *run) kill(pid int, sig syscall.Signal) {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"strconv"
 	"sync"
@@ -13,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/go-dlm/dlm/cmd/dlm/internal/stop"
 )
 
 // ErrTooLate says that a command was not started because its time was already
@@ -34,8 +37,9 @@ func (e *StartError) Unwrap() error { return e.Err }
 // Process is a command that runs. It is safe for concurrent use.
 type Process struct {
 	shim   *os.Process
+	now    func() stop.Instant
 	group  int
-	began  Instant
+	began  stop.Instant
 	ctl    *os.File
 	events chan Event
 	first  chan frame    // receives the outcome of the start
@@ -43,9 +47,10 @@ type Process struct {
 
 	kick chan struct{} // wakes the writer
 
-	mu       sync.Mutex
-	pending  []frame // to be sent to the shim
-	takeover *time.Timer
+	fallback *time.Timer // kills the shim; watch then kills the command
+
+	mu      sync.Mutex
+	pending []frame // to be sent to the shim
 }
 
 // Start starts a command and returns when it is running. Unless the error is
@@ -54,7 +59,7 @@ type Process struct {
 //
 // All events must be received, up to [Done].
 func Start(spec Spec) (*Process, error) {
-	if !spec.Schedule.allows(Now()) {
+	if !spec.Schedule.AllowsStart(Now()) {
 		return nil, ErrTooLate
 	}
 	// If the shim dies, its descendants become ours.
@@ -78,12 +83,15 @@ func Start(spec Spec) (*Process, error) {
 	}
 	p := &Process{
 		shim:   shim,
+		now:    Now,
 		ctl:    os.NewFile(uintptr(ours), "supervisor"),
 		events: make(chan Event, 16),
 		first:  make(chan frame, 1),
 		over:   make(chan struct{}),
 		kick:   make(chan struct{}, 1),
 	}
+	// Kill fails if the shim has exited, even if its process id was reused.
+	p.fallback = time.AfterFunc(math.MaxInt64, func() { _ = shim.Kill() })
 	p.Reschedule(spec.Schedule)
 	if spec.JoinGroup {
 		p.send(frame{op: opJoin, a: int64(unix.Getpgrp())})
@@ -105,7 +113,7 @@ func Start(spec Spec) (*Process, error) {
 	switch {
 	case f.op == opFailed:
 		return nil, &StartError{Path: spec.Path, Err: syscall.Errno(f.a)}
-	case f.op == opTooLate, !spec.Schedule.allows(Now()):
+	case f.op == opTooLate, !spec.Schedule.AllowsStart(Now()):
 		return nil, ErrTooLate
 	}
 	return nil, errors.New("the supervisor of the command died")
@@ -168,7 +176,7 @@ func (p *Process) Events() <-chan Event { return p.events }
 func (p *Process) Group() int { return p.group }
 
 // Began returns when the command was started.
-func (p *Process) Began() Instant { return p.began }
+func (p *Process) Began() stop.Instant { return p.began }
 
 // Signal sends a signal to the command's process group, and does nothing once
 // the command has ended. In the caller's group, only the command and its
@@ -181,24 +189,10 @@ func (p *Process) SignalOutsideGroup(sig syscall.Signal) {
 	p.send(frame{op: opSignal, a: int64(sig), b: 1})
 }
 
-// Reschedule replaces the schedule. After the end of the command has begun, it
-// can be brought forward, but not put off.
-func (p *Process) Reschedule(s Schedule) {
+// Reschedule replaces the schedule; see [stop.Enforcer.Reschedule].
+func (p *Process) Reschedule(s stop.Schedule) {
 	p.send(frame{op: opSchedule, a: int64(s.Term), b: int64(s.Kill)})
-	wait := max(s.Hard.Sub(Now()), 0)
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.takeover == nil {
-		p.takeover = time.AfterFunc(wait, p.killShim)
-	} else {
-		p.takeover.Reset(wait)
-	}
-}
-
-// killShim makes this process the one that kills, see watch.
-func (p *Process) killShim() {
-	// It fails if the shim has ended, also if its number was given away.
-	_ = p.shim.Kill()
+	p.fallback.Reset(s.Fallback.Sub(p.now()))
 }
 
 // send hands a frame to the writer. It never blocks: a shim that was stopped
@@ -247,9 +241,7 @@ func (p *Process) watch() {
 	_, _ = p.shim.Wait()
 	close(p.over)
 	_ = p.ctl.Close()
-	p.mu.Lock()
-	p.takeover.Stop()
-	p.mu.Unlock()
+	p.fallback.Stop()
 	if !done {
 		p.deliver(Event{Kind: ShimDied})
 		p.sweep(exited)
@@ -279,15 +271,15 @@ func (p *Process) read() (done, exited bool) {
 		f := parseFrame(buf[:])
 		switch f.op {
 		case opStarted:
-			p.group, p.began = int(f.a), Instant(f.b)
+			p.group, p.began = int(f.a), stop.Instant(f.b)
 			begin(f)
 		case opFailed, opTooLate:
 			done = true
 			begin(f)
 		case opStopped:
 			p.deliver(Event{Kind: Stopped, Signal: syscall.Signal(f.a)})
-		case opEnding:
-			p.deliver(Event{Kind: Ending})
+		case opTerminating:
+			p.deliver(Event{Kind: Terminating})
 		case opExited:
 			exited = true
 			p.deliver(Event{Kind: Exited, Status: syscall.WaitStatus(f.a)})

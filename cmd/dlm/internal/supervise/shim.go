@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/stop"
 )
 
 const (
@@ -58,7 +58,7 @@ func shimMain(args []string) int {
 		return exitMisused
 	}
 	setName("lock-shim")
-	s := &shim{ctl: ctl, path: args[1], args: args[2:]}
+	s := &shim{ctl: ctl, path: args[1], args: args[2:], now: Now, enforcer: stop.NewEnforcer()}
 	if err := s.prepare(); err != nil {
 		s.report(frame{op: opFailed, a: errnoOf(err)})
 		s.flush()
@@ -94,18 +94,19 @@ type shim struct {
 	alarm   *alarm
 	changes int // becomes readable when a child has changed its state
 
-	term, kill Instant // of the schedule
-	leftover   time.Duration
-	joined     int  // the caller's process group if the command starts in it, or 0
-	pid        int  // the command, 0 before the start
-	group      int  // its process group, 0 once the command has been reaped
-	exited     bool // the command has been reaped
-	childless  bool // this process has no children
-	ending     bool // SIGTERM has been sent because of the schedule
-	killing    bool // SIGKILL is being sent
-	tick       time.Duration
-	stuck      bool // opStuck has been sent
-	over       bool // opDone, opFailed or opTooLate has been sent
+	now      func() stop.Instant
+	enforcer *stop.Enforcer
+	leftover time.Duration // see Spec.Leftover
+
+	joined    int  // the caller's process group if the command starts in it, or 0
+	pid       int  // the command, 0 before the start
+	group     int  // its process group, 0 once the command has been reaped
+	exited    bool // the command has been reaped
+	childless bool // this process has no children
+	killing   bool // SIGKILL is being sent
+	tick      time.Duration
+	stuck     bool // opStuck has been sent
+	over      bool // opDone, opFailed or opTooLate has been sent
 }
 
 // prepare makes the process a shim.
@@ -193,13 +194,14 @@ func (s *shim) wait() {
 	s.alarm.clear()
 }
 
-// step does all that is to be done now, and says whether that was the last.
+// step handles all pending events, and reports whether the shim has finished.
 func (s *shim) step() bool {
-	// The order matters: a shim that was stopped and goes on must learn of
-	// the newest schedule before it looks at the clock.
+	// The shim can be suspended at any point. With the clock read first, the schedule
+	// that it enforces is at least as recent as the time that it compares it with.
+	now := s.now()
 	s.receive()
 	s.reap()
-	s.enforce()
+	s.enforce(now)
 	switch {
 	case s.pid == 0:
 		s.over = s.over || s.closed
@@ -223,46 +225,41 @@ func (s *shim) receive() {
 			return
 		case err != nil || n == 0:
 			// The caller is dead.
-			s.ctl, s.closed, s.killing = -1, true, true
+			s.ctl, s.closed = -1, true
+			s.enforcer.PlannerDied()
 			return
 		}
 		s.in = append(s.in, buf[:n]...)
 		for len(s.in) >= frameLen {
-			s.obey(parseFrame(s.in))
+			s.apply(parseFrame(s.in))
 			s.in = s.in[frameLen:]
 		}
 	}
 }
 
-func (s *shim) obey(f frame) {
+func (s *shim) apply(f frame) {
 	switch f.op {
 	case opSchedule:
-		term, kill := Instant(f.a), Instant(f.b)
-		if s.ending || s.exited {
-			// Once it has begun, the end is not put off.
-			term, kill = min(term, s.term), min(kill, s.kill)
-		}
-		s.term, s.kill = term, kill
+		s.enforcer.Reschedule(stop.Schedule{Term: stop.Instant(f.a), Kill: stop.Instant(f.b)})
 	case opStart:
 		s.start(time.Duration(f.a), f.b != 0)
 	case opJoin:
 		s.joined = int(f.a)
 	case opSignal:
 		sig := syscall.Signal(f.a)
-		switch {
-		case s.group > 0:
+		if s.group > 0 {
 			_ = unix.Kill(-s.group, sig) // a command that joined a group may have left it
 			if s.joined != 0 && f.b == 0 {
 				s.tree.signalInGroup(s.joined, sig)
 			}
-		case s.exited && endsRun(sig):
-			// Do not wait for what the command has left behind.
-			s.term = Now()
+		}
+		if endsRun(sig) {
+			s.enforcer.Interrupted()
 		}
 	}
 }
 
-// endsRun says whether a signal is a wish that all should end.
+// endsRun reports whether sig asks a process to exit.
 func endsRun(sig syscall.Signal) bool {
 	switch sig {
 	case syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT:
@@ -277,7 +274,7 @@ func (s *shim) start(leftover time.Duration, foreground bool) {
 		return
 	}
 	s.leftover = leftover
-	if !(Schedule{Term: s.term, Kill: s.kill}).allows(Now()) {
+	if !s.enforcer.AllowsStart(s.now()) {
 		s.over = true
 		s.report(frame{op: opTooLate})
 		return
@@ -294,7 +291,7 @@ func (s *shim) start(leftover time.Duration, foreground bool) {
 		}
 	}
 	dieWithParent(attr.Sys)
-	began := Now()
+	began := s.now()
 	pid, err := syscall.ForkExec(s.path, s.args, attr)
 	if err != nil {
 		s.over = true
@@ -330,46 +327,33 @@ func (s *shim) reap() {
 			s.tree.reaped(s.group)
 			s.group, s.exited = 0, true
 			s.report(frame{op: opExited, a: int64(status)})
-			now := Now()
-			s.term = min(s.term, now.Add(timeouts.Settle))
-			s.kill = min(s.kill, now.Add(timeouts.Settle).Add(s.leftover))
+			s.enforcer.Exited(s.now(), s.leftover)
 		}
 	}
 }
 
-// enforce ends the command when its time has come.
-func (s *shim) enforce() {
+// enforce sends the signals that are due at now, and sets the alarm for the next.
+func (s *shim) enforce(now stop.Instant) {
 	if s.pid == 0 || s.over || s.exited && s.tree.gone(s.group, s.childless) {
-		s.alarm.set(Never)
+		s.alarm.set(stop.Never)
 		return
 	}
-	now := Now()
-	if !s.ending && now >= min(s.term, s.kill) {
-		s.ending = true
+	action := s.enforcer.Advance(now)
+	if action.Term {
 		if s.exited {
 			s.report(frame{op: opLeftovers})
 		} else {
-			s.report(frame{op: opEnding})
+			s.report(frame{op: opTerminating})
 		}
 		s.tree.end(s.group)
 	}
-	if now >= s.kill {
-		s.killing = true
-	}
-	if s.killing {
+	if s.killing = action.Kill; s.killing {
 		if pid, err := s.tree.kill(s.group); err != nil && !s.stuck {
 			s.stuck = true
 			s.report(frame{op: opStuck, a: int64(pid), b: errnoOf(err)})
 		}
 	}
-	switch {
-	case s.killing:
-		s.alarm.set(Never)
-	case s.ending:
-		s.alarm.set(s.kill)
-	default:
-		s.alarm.set(min(s.term, s.kill))
-	}
+	s.alarm.set(action.Next)
 }
 
 // report sends a frame to the caller, now or later.

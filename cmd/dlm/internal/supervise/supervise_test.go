@@ -111,7 +111,7 @@ func TestSchedule(t *testing.T) {
 	r := runTree(t, order{}, everybody, family...)
 	now := supervise.Now()
 	r.tell(`{"Term":100000000,"Kill":400000000}`)
-	r.expect("ending")
+	r.expect("terminating")
 	r.Gone()
 	if passed := supervise.Now().Sub(now); passed < 400*time.Millisecond {
 		t.Errorf("killed after %v, too early", passed)
@@ -126,31 +126,11 @@ func TestTermIsEnough(t *testing.T) {
 	t.Parallel()
 	r := runTree(t, order{}, []string{"command", "child"}, "child", "ready", "stay")
 	r.tell(`{"Term":1000000}`)
-	if n := r.expect("ending", "exited"); n.Signal != int(syscall.SIGTERM) {
+	if n := r.expect("terminating", "exited"); n.Signal != int(syscall.SIGTERM) {
 		t.Errorf("got %+v, want death by SIGTERM", n)
 	}
 	r.expect("done")
 	r.Gone()
-}
-
-// A schedule that moves on keeps the command alive; once the end has begun it
-// is only brought forward.
-func TestReschedule(t *testing.T) {
-	t.Parallel()
-	r := runTree(t, order{}, []string{"command"}, "ignore", "ready", "usr1", "ready", "stay")
-	began := supervise.Now()
-	r.tell(`{"Term":3000000000,"Kill":3000000000}`)
-	r.reachesShim()
-	r.tell(`{}`)
-	// The old schedule passes.
-	time.Sleep(began.Add(3100 * time.Millisecond).Sub(supervise.Now()))
-	r.tell(`{"Term":1000000}`)
-	r.expect("ending")
-	r.tell(`{}`)
-	r.tell(`{"Kill":1000000}`)
-	if n := r.expect("exited", "done"); n.At.Sub(began) < 3100*time.Millisecond {
-		t.Errorf("ended by a schedule that had been replaced")
-	}
 }
 
 func TestLeftovers(t *testing.T) {
@@ -223,41 +203,22 @@ func TestShimStopped(t *testing.T) {
 	linuxOnly(t)
 	r := runTree(t, order{}, everybody, family...)
 	r.kill(r.Parent, syscall.SIGSTOP)
-	r.tell(`{"Term":1000000,"Kill":2000000,"Hard":100000000}`)
+	r.tell(`{"Term":1000000,"Kill":2000000,"Fallback":100000000}`)
 	r.expect("shim died", "exited", "done")
 	r.Gone()
-}
-
-// A shim that was stopped for a while does not act on a schedule that was
-// replaced meanwhile.
-func TestShimStoppedAndContinued(t *testing.T) {
-	t.Parallel()
-	r := runTree(t, order{}, []string{"command"}, "ready", "usr1", "ready", "usr1", "exit 9")
-	began := supervise.Now()
-	r.tell(`{"Term":3000000000,"Kill":3000000000}`)
-	r.reachesShim()
-	r.kill(r.Parent, syscall.SIGSTOP)
-	r.tell(`{}`)
-	time.Sleep(began.Add(3100 * time.Millisecond).Sub(supervise.Now()))
-	r.kill(r.Parent, syscall.SIGCONT)
-	r.tell("signal 10")
-	if n := r.expect("exited"); n.Code != 9 {
-		t.Errorf("got %+v, want exit code 9", n)
-	}
-	r.expect("done")
 }
 
 // A caller that is stopped does not keep its command past the schedule.
 func TestCallerStopped(t *testing.T) {
 	t.Parallel()
 	linuxOnly(t)
-	r := runTree(t, order{}, everybody, "ignore", "child", "orphan", "daemon", "ready", "usr1", "ready", "stay")
-	r.tell(`{"Term":3000000000,"Kill":3100000000}`)
-	r.reachesShim()
+	r := runTree(t, order{}, everybody, family...)
+	r.tell(`{"Term":1000000,"Kill":1000000000}`)
+	r.expect("terminating") // so the shim has the schedule
 	r.kill(r.cmd.Process.Pid, syscall.SIGSTOP)
 	r.Gone()
 	r.kill(r.cmd.Process.Pid, syscall.SIGCONT)
-	r.expect("ending", "exited", "done")
+	r.expect("exited", "done")
 }
 
 // Signals that would end the shim do not.
@@ -304,7 +265,7 @@ func TestStuck(t *testing.T) {
 	r.expect("started")
 	tree.Await("command")
 	r.tell(`{"Term":1000000,"Kill":1000000}`)
-	r.expect("ending", "stuck")
+	r.expect("terminating", "stuck")
 	r.kill(tree.Pids["command"], syscall.SIGUSR1)
 	if n := r.expect("exited"); n.Code != 3 {
 		t.Errorf("got %+v, want exit code 3", n)

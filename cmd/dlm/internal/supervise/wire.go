@@ -9,19 +9,19 @@ type op byte
 
 // Frames from the caller to the shim, and then from the shim to the caller.
 const (
-	opSchedule  op = iota + 1 // a: when to send SIGTERM, b: when SIGKILL
-	opStart                   // a: Spec.Leftover, b: 1 to hand the terminal over
-	opSignal                  // a: the signal, b: 1 if the caller's group has received it
-	opJoin                    // a: the process group in which to start the command
-	opStarted                 // a: process id of the command, b: a moment just before its start
-	opFailed                  // a: errno of the failed start
-	opTooLate                 // the schedule left no time to start
-	opStopped                 // a: the signal that stopped the command
-	opEnding                  // SIGTERM has been sent because of the schedule
-	opExited                  // a: wait status of the command
-	opLeftovers               // processes that were left got SIGTERM
-	opStuck                   // a: process that cannot be killed, b: errno
-	opDone                    // no process is left
+	opSchedule    op = iota + 1 // a: when to send SIGTERM, b: when SIGKILL
+	opStart                     // a: Spec.Leftover, b: 1 to hand the terminal over
+	opSignal                    // a: the signal, b: 1 if the caller's group has received it
+	opJoin                      // a: the process group in which to start the command
+	opStarted                   // a: process id of the command, b: a moment just before its start
+	opFailed                    // a: errno of the failed start
+	opTooLate                   // the schedule left no time to start
+	opStopped                   // a: the signal that stopped the command
+	opTerminating               // SIGTERM has been sent because of the schedule
+	opExited                    // a: wait status of the command
+	opLeftovers                 // processes that were left got SIGTERM
+	opStuck                     // a: process that cannot be killed, b: errno
+	opDone                      // no process is left
 )
 
 // frameLen is the length of a frame on the wire.

@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/go-dlm/dlm/cmd/dlm/internal/stop"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 )
 
@@ -26,13 +27,14 @@ const (
 type Witness struct {
 	process *os.Process
 	socket  *os.File
-	reports map[syscall.Signal]chan Instant
+	now     func() stop.Instant
+	reports map[syscall.Signal]chan stop.Instant
 }
 
 // StartWitness starts the helper process, which ends with Close or with the caller.
 func StartWitness() (*Witness, error) {
-	w := &Witness{reports: map[syscall.Signal]chan Instant{
-		syscall.SIGINT: make(chan Instant, 16), syscall.SIGQUIT: make(chan Instant, 16),
+	w := &Witness{now: Now, reports: map[syscall.Signal]chan stop.Instant{
+		syscall.SIGINT: make(chan stop.Instant, 16), syscall.SIGQUIT: make(chan stop.Instant, 16),
 	}}
 	if err := w.start(); err != nil {
 		return nil, fmt.Errorf("start %s: %w", witnessName, err)
@@ -71,28 +73,28 @@ func (w *Witness) receive() {
 			return
 		}
 		select {
-		case w.reports[syscall.Signal(sig[0])] <- Now():
+		case w.reports[syscall.Signal(sig[0])] <- w.now():
 		default:
 		}
 	}
 }
 
-// Saw returns when the whole group received sig, if that was just now, and otherwise
-// [Never]. It waits briefly for the report. Each report counts once.
-func (w *Witness) Saw(sig syscall.Signal) Instant {
+// Saw returns when the whole group received sig, if that was just now. It waits
+// briefly for the report. Each report counts once.
+func (w *Witness) Saw(sig syscall.Signal) (at stop.Instant, seen bool) {
 	reports, watched := w.reports[sig]
 	if !watched {
-		return Never
+		return 0, false
 	}
-	oldest, timeout := Now().Add(-timeouts.Witness), time.After(timeouts.Witness)
+	oldest, timeout := w.now().Add(-timeouts.Witness), time.After(timeouts.Witness)
 	for {
 		select {
 		case at := <-reports:
 			if at > oldest {
-				return at
+				return at, true
 			}
 		case <-timeout:
-			return Never
+			return 0, false
 		}
 	}
 }

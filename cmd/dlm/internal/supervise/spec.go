@@ -5,34 +5,9 @@ package supervise
 import (
 	"syscall"
 	"time"
+
+	"github.com/go-dlm/dlm/cmd/dlm/internal/stop"
 )
-
-// Instant is a moment on the boot clock in nanoseconds. It means the same in
-// all processes of a machine.
-type Instant int64
-
-// Never is no moment at all.
-const Never Instant = 0
-
-// Add returns the moment d later.
-func (i Instant) Add(d time.Duration) Instant { return i + Instant(d) }
-
-// Sub returns the time from j to i.
-func (i Instant) Sub(j Instant) time.Duration { return time.Duration(i - j) }
-
-// Schedule says by when a command must be gone.
-type Schedule struct {
-	// Term is when the command gets SIGTERM; it is final from then on.
-	Term Instant
-	// Kill is when everything that is left gets SIGKILL.
-	Kill Instant
-	// Hard is when the caller's process takes over the killing from a shim
-	// that has not done it. It leaves the shim some time after Kill.
-	Hard Instant
-}
-
-// allows says whether a command may still be started.
-func (s Schedule) allows(now Instant) bool { return now < s.Term && now < s.Kill }
 
 // Spec is what to run.
 type Spec struct {
@@ -45,7 +20,7 @@ type Spec struct {
 	// caller that are not marked close-on-exec.
 	Env []string
 	// Schedule is the first schedule.
-	Schedule Schedule
+	Schedule stop.Schedule
 	// Leftover is how long processes that the command has left behind live on
 	// after their SIGTERM.
 	Leftover time.Duration
@@ -64,8 +39,8 @@ type EventKind uint8
 const (
 	// Stopped: the command was stopped by Signal.
 	Stopped EventKind = iota + 1
-	// Ending: the command was sent SIGTERM because of the schedule.
-	Ending
+	// Terminating: the command was sent SIGTERM because of the schedule.
+	Terminating
 	// Exited: the command has ended with Status. Its descendants may live on.
 	Exited
 	// Leftovers: processes that the command left behind were sent SIGTERM.
@@ -78,7 +53,7 @@ const (
 	Done
 )
 
-// Event is news of a command.
+// Event reports a change in the state of a command.
 type Event struct {
 	Kind   EventKind
 	Signal syscall.Signal

@@ -1,0 +1,45 @@
+package main
+
+import (
+	"os"
+	"os/signal"
+	"syscall"
+
+	"github.com/go-dlm/dlm/cmd/dlm/internal/stop"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
+)
+
+// system is what dlm run and dlm acquire use of the operating system. Tests replace it
+// to run them in virtual time.
+type system interface {
+	Now() stop.Instant
+	// Notify relays signals to c, except those that were ignored when dlm started.
+	Notify(c chan<- os.Signal, signals ...os.Signal)
+	OpenTerminal() *supervise.Terminal
+	Start(supervise.Spec) (child, error)
+	Suspend() error
+}
+
+// child is a running command; see [supervise.Process].
+type child interface {
+	Events() <-chan supervise.Event
+	Reschedule(stop.Schedule)
+	Signal(syscall.Signal)
+	SignalOutsideGroup(syscall.Signal)
+	Group() int
+	Began() stop.Instant
+}
+
+// hostSystem is the real operating system.
+type hostSystem struct{}
+
+func (hostSystem) Now() stop.Instant                        { return supervise.Now() }
+func (hostSystem) OpenTerminal() *supervise.Terminal        { return supervise.OpenTerminal() }
+func (hostSystem) Start(spec supervise.Spec) (child, error) { return supervise.Start(spec) }
+func (hostSystem) Suspend() error                           { return supervise.Suspend() }
+
+func (hostSystem) Notify(c chan<- os.Signal, signals ...os.Signal) {
+	for _, sig := range heeded(signals...) {
+		signal.Notify(c, sig)
+	}
+}
