@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -11,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/backends/redislock"
 	"github.com/go-dlm/dlm/dlmurl"
 )
 
@@ -153,6 +156,30 @@ func refusingAddr(t *testing.T) string {
 	}
 	t.Cleanup(func() { conn.Close() })
 	return conn.LocalAddr().String()
+}
+
+func TestRedisTTLAboveLimitNamesTheFlag(t *testing.T) {
+	t.Parallel()
+	for _, store := range []string{
+		"redis://" + refusingAddr(t) + "?failover=safe&max_ttl=10s",
+		"redis+quorum://" + refusingAddr(t) + "," + refusingAddr(t) + "," + refusingAddr(t) + "?max_ttl=10s",
+	} {
+		code, _, msg := runDLM(t, store, "run", "--ttl", "11", "k", "true")
+		if code != 64 || !isMessage(msg, "the TTL is 11s, must be at most 10s; lower --ttl") {
+			t.Errorf("%s: exit code %d: %s", store, code, msg)
+		}
+	}
+}
+
+func TestRedisPauseIsNotBlamedOnTheTimeout(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, h *virtualHost) {
+		h.fail(fmt.Errorf("%w: %w", dlm.ErrNotApplied, &redislock.ServerError{Problem: redislock.ProblemFailover, Detail: "grants are paused"}))
+		h.run("--no-wait --connect-timeout=0.01")
+		h.expect(69, "grants are paused", logEntry{"dlm exits", 10 * ms})
+		if msg := h.stderr.String(); strings.Contains(msg, "--connect-timeout") {
+			t.Errorf("got %s", msg)
+		}
+	})
 }
 
 // Nothing listens there. The client's own messages do not mix with ours.

@@ -97,7 +97,11 @@ func (r *request) acquire(parent context.Context) error {
 	deadline := time.Now().Add(timeouts.Withdraw)
 	if timeout, ok := errors.AsType[noResponseError](err); ok {
 		_, _, lastErr := r.trace.snapshot()
-		err = exitWith(exitStore, "%s", timeout.describe(parent, r.store, lastErr))
+		if isStoreFault(lastErr) { // the store has responded, so a longer timeout is not the remedy
+			err = unavailable(parent, r.store, lastErr)
+		} else {
+			err = exitWith(exitStore, "%s", timeout.describe(parent, r.store, lastErr))
+		}
 	}
 	select {
 	case <-done:

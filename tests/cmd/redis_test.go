@@ -85,6 +85,15 @@ func TestRedisHolderCutOff(t *testing.T) {
 	p.expect(79)
 }
 
+// A pause after a failover is reported as such, although it outlasts --connect-timeout.
+func TestRedisPause(t *testing.T) {
+	t.Parallel()
+	s := store{url: "redis://" + servers.StartRedis(t, nil).Addr() + "?failover=safe", defaultTimeout: true}
+	if msg := s.fails(t, 69, "grants are paused", "run", "-n", "k", "true"); strings.Contains(msg, "--connect-timeout") {
+		t.Errorf("got %s", msg)
+	}
+}
+
 // A quorum goes on without a minority.
 func TestRedisQuorumWithoutOne(t *testing.T) {
 	t.Parallel()
