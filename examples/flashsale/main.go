@@ -1,13 +1,11 @@
-// Command flashsale sells a few units of some items to many buyers, who all come
-// at once, to several processes.
+// Command flashsale sells limited stock to many concurrent buyers, from several
+// processes.
 //
-// To sell a unit is to read the stock, to take the payment, and to write the
-// new stock. Each purchase does that under the lock of its item, and shows the
-// lock's fencing token to the store. With -unsafe there is no lock: then one
-// process reads the stock while another one is about to write it, and more is
-// sold than there is.
+// A purchase reads the stock, takes the payment and writes the new stock. It holds
+// the item's lock, and passes the fencing token with the write. With -unsafe there
+// is no lock, and the processes oversell.
 //
-// The locks are kept in a file, or with -redis in Redis:
+// The locks are in a file, or with -redis in Redis:
 //
 //	flashsale -redis redis://127.0.0.1:6379/0 -items 10 -stock 100 -buyers 100000
 package main

@@ -1,18 +1,15 @@
-// Command payment charges a payment once, though the process that is about to do it
-// is stopped in the middle, for longer than its lock lasts.
+// Command payment shows a fencing token preventing a double charge.
 //
-// The first process takes the payment's lock, finds that the payment is open, and
-// asks the bank. Then it is stopped (SIGSTOP), as by a suspended machine. Its
-// lock runs out, a second process takes it, and charges the payment. Then
-// the first one goes on: it does not know yet that it was stopped, and charges
-// the payment, too. But each transaction shows the lock's fencing token to the
-// database, which refuses that one. With -unsafe nobody checks tokens, and the
-// payment is charged twice.
+// The first process takes the payment's lock, reads that it is unpaid, and is then
+// paused with SIGSTOP. Its lease expires, and a second process charges the payment.
+// The first one resumes and tries to charge it too, but the database rejects its
+// stale token. With -unsafe, tokens are not checked and the payment is charged twice.
 //
 //	payment -postgres postgres://postgres@127.0.0.1:5432/app
 //
-// Locks, fence and payments are in the same PostgreSQL; only fence and payments must
-// be. The program makes the tables that it needs and leaves them there.
+// The guard's table must be in the same database as the payments. The locks are
+// there too, but could be in any store. The program creates its tables and does not
+// drop them.
 package main
 
 import (

@@ -1,9 +1,8 @@
-// Command ratelimit has several processes use a service that serves only so many
-// calls at a time and refuses the rest, as a rented API does. A semaphore that all
-// of them share keeps them from being refused: whoever has no permit waits in a
-// queue instead. With -unsafe nobody waits, and calls are refused.
+// Command ratelimit shares a service with a concurrency limit between several
+// processes. A semaphore makes callers wait instead of being rejected. With -unsafe
+// there is no semaphore, and the service rejects calls.
 //
-// A permit is a lock: if a process dies with some, they are free again after ttl.
+// The permits of a process that dies expire after their TTL.
 package main
 
 import (

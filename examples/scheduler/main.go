@@ -1,11 +1,8 @@
-// Command scheduler runs a job once per tick of a clock, though several
-// processes would run it, each by a clock of its own.
+// Command scheduler runs a job once per tick on several processes with skewed clocks.
 //
-// A lock alone is not enough for that: it keeps runs from overlapping, but where
-// clocks differ, a fast process may be done, and its lock free again, before a
-// slow one comes to the same tick. So there is a record of the last tick that
-// was run. It is read and written under the lock, and a writer that has lost
-// its lock without noticing is refused by its fencing token.
+// A lock alone only prevents overlap: a fast process can finish and release it
+// before a slow one reaches the same tick. So the job records the last tick that
+// ran, under the lock. The fencing token rejects a writer that has lost the lock.
 package main
 
 import (

@@ -16,6 +16,8 @@ import (
 
 // The tables of pglock and of the guard must exist. The program in
 // examples/payment creates them.
+//
+//lint:ignore testableexamples it needs a database
 func ExampleGuard_Do() {
 	ctx := context.Background()
 	pool, err := pgxpool.New(ctx, os.Getenv("DATABASE_URL"))
