@@ -10,7 +10,110 @@ import (
 	"github.com/go-dlm/dlm/memlock"
 )
 
-// At most two workers, on all machines together, call the service at a time.
+func ExampleLock() {
+	m, err := memlock.NewLockManager(memlock.NewStore(), nil, nil)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	ctx := context.Background()
+	defer m.Close(ctx)
+
+	lock, err := m.AcquireLock(ctx, "index", 30*time.Second)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	work := lock.Context(ctx) // canceled if the lock is lost
+	fmt.Println("writing with fencing token", lock.Token)
+
+	// Release even if ctx has ended. ErrLost would mean that the work was not exclusive.
+	fmt.Println("release:", lock.Release(context.WithoutCancel(ctx)))
+	fmt.Println("work:", work.Err())
+	// Output:
+	// writing with fencing token 1
+	// release: <nil>
+	// work: context canceled
+}
+
+// One process acquires a lock and exits. Another releases it.
+func ExampleHandle() {
+	ctx, store := context.Background(), memlock.NewStore()
+	acquire := func() (string, error) {
+		m, err := memlock.NewLockManager(store, nil, nil)
+		if err != nil {
+			return "", err
+		}
+		defer m.Close(ctx)
+		lock, err := m.AcquireLock(ctx, "deploy", time.Hour)
+		if err != nil {
+			return "", err
+		}
+		handle, err := m.Detach(ctx, lock) // no longer renewed, and Close leaves it held
+		return handle.String(), err
+	}
+	release := func(text string) error {
+		m, err := memlock.NewLockManager(store, nil, nil)
+		if err != nil {
+			return err
+		}
+		defer m.Close(ctx)
+		handle, err := dlm.ParseHandle(text)
+		if err != nil {
+			return err
+		}
+		return m.ReleaseHandle(ctx, handle)
+	}
+
+	text, err := acquire()
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	fmt.Println("release:", release(text))
+	fmt.Println("already gone:", errors.Is(release(text), dlm.ErrLost))
+	// Output:
+	// release: <nil>
+	// already gone: true
+}
+
+// printer is an Observer that prints the start and end of each lock.
+type printer struct{}
+
+func (printer) Observe(e dlm.Event) {
+	switch e.Kind {
+	case dlm.EventAcquired:
+		fmt.Println("acquired", e.Key, "with token", e.Token)
+	case dlm.EventReleased:
+		fmt.Println("released", e.Key)
+	case dlm.EventLost:
+		fmt.Println("lost", e.Key+":", e.Reason)
+	}
+}
+
+func ExampleObserver() {
+	m, err := memlock.NewLockManager(memlock.NewStore(), &dlm.LockConfig{Observer: printer{}}, nil)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	ctx := context.Background()
+	defer m.Close(ctx)
+
+	err = dlm.WithDistributedLock(ctx, m, "report", time.Minute, func(context.Context) error {
+		fmt.Println("working")
+		return nil
+	})
+	if err != nil {
+		fmt.Println(err)
+	}
+	// Output:
+	// acquired report with token 1
+	// working
+	// released report
+}
+
+// At most two workers, across all machines, call the service at a time.
 func ExampleSemaphore() {
 	m, err := memlock.NewLockManager(memlock.NewStore(), nil, nil)
 	if err != nil {
@@ -47,7 +150,7 @@ func ExampleSemaphore() {
 	// 2 of 2 <nil>
 }
 
-// Many read a catalogue; whoever changes it is alone.
+// Readers share a catalogue, and a writer excludes them.
 func ExampleReadWriteLock() {
 	m, err := memlock.NewLockManager(memlock.NewStore(), nil, nil)
 	if err != nil {
@@ -87,7 +190,7 @@ func ExampleReadWriteLock() {
 	// exclusive <nil>
 }
 
-// Money moves between two accounts, which nobody else may touch meanwhile.
+// Money moves between two accounts, so both are locked together.
 func ExampleAcquireMulti() {
 	m, err := memlock.NewLockManager(memlock.NewStore(), nil, nil)
 	if err != nil {
