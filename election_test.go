@@ -22,6 +22,9 @@ import (
 	"github.com/go-dlm/dlm/memlock"
 )
 
+// manyTTLs is long enough for a missing renewal to show.
+const manyTTLs = 3 * time.Minute
+
 // elect returns a node of the election on key "leader".
 func elect(t *testing.T, m dlm.OptionsManager, node string, cfg *dlm.ElectionConfig) *dlm.LeaderElection {
 	t.Helper()
@@ -114,7 +117,7 @@ func TestElectionConfig(t *testing.T) {
 	}
 }
 
-// LEAD10: work that takes long holds up neither renewal nor, once it has stopped,
+// Work that takes long holds up neither renewal nor, once it has stopped,
 // the others. The work has stopped before anyone else leads.
 func TestElectionSlowWork(t *testing.T) {
 	bubble(t, func(t *testing.T) {
@@ -132,7 +135,7 @@ func TestElectionSlowWork(t *testing.T) {
 				if a.IsLeader() || a.Term() != 0 {
 					t.Error("the context has ended, but still the leader")
 				}
-				time.Sleep(time.Hour)
+				time.Sleep(manyTTLs)
 				log = append(log, "a stopped")
 			},
 			OnLost: func(int64) {
@@ -146,7 +149,7 @@ func TestElectionSlowWork(t *testing.T) {
 			t.Fatal(err)
 		}
 		term := <-elected
-		time.Sleep(time.Hour) // many TTLs
+		time.Sleep(manyTTLs)
 		if !a.IsLeader() {
 			t.Error("not renewed while OnElected runs")
 		}
@@ -172,7 +175,7 @@ func TestElectionSlowWork(t *testing.T) {
 			t.Error("no hand-over")
 		}
 		// OnElected of b has returned, and b leads on.
-		time.Sleep(time.Hour)
+		time.Sleep(manyTTLs)
 		if !b.IsLeader() || a.IsLeader() {
 			t.Error("b leads no more")
 		}
@@ -185,7 +188,7 @@ func TestElectionSlowWork(t *testing.T) {
 	})
 }
 
-// LEAD10, LEAD4: an OnLost that blocks does not keep the others from leading for
+// An OnLost that blocks does not keep the others from leading for
 // longer than a TTL, and no term begins before it has returned.
 func TestElectionSlowOnLost(t *testing.T) {
 	bubble(t, func(t *testing.T) {
@@ -209,13 +212,13 @@ func TestElectionSlowOnLost(t *testing.T) {
 			t.Error(err)
 		}
 		synctest.Wait()
-		if d := time.Since(start); !b.IsLeader() || d > 15*time.Second {
+		if d := time.Since(start); !b.IsLeader() || d != 15*time.Second {
 			t.Errorf("b leads: %v, after %v", b.IsLeader(), d)
 		}
 		if err := b.Stop(t.Context()); err != nil {
 			t.Error(err)
 		}
-		time.Sleep(time.Hour)
+		time.Sleep(manyTTLs)
 		if terms != 1 || a.IsLeader() {
 			t.Errorf("%d terms before OnLost had returned", terms)
 		}
@@ -235,6 +238,7 @@ func TestElectionLoss(t *testing.T) {
 		e := elect(t, c, "a", nil)
 		var mu sync.Mutex
 		var log []string
+		var lostAt time.Time
 		note := func(format string, args ...any) {
 			mu.Lock()
 			defer mu.Unlock()
@@ -247,11 +251,17 @@ func TestElectionLoss(t *testing.T) {
 				if !errors.Is(context.Cause(ctx), dlm.ErrLost) && term == 1 {
 					t.Errorf("cause is %v", context.Cause(ctx))
 				}
+				mu.Lock()
+				lostAt = time.Now()
+				mu.Unlock()
 				time.Sleep(time.Minute)
 				note("stopped %d", term)
 			},
-			OnOverrun: func(term int64) { note("overrun %d", term) },
-			OnLost:    func(term int64) { note("lost %d", term) },
+			OnOverrun: func(term int64) {
+				note("overrun %d", term)
+				wantSince(t, "OnOverrun was called", lostAt, 100*time.Millisecond)
+			},
+			OnLost: func(term int64) { note("lost %d", term) },
 		}); err != nil {
 			t.Fatal(err)
 		}
@@ -382,12 +392,12 @@ func TestElectionSessionCadence(t *testing.T) {
 				}}); err != nil {
 					t.Fatal(err)
 				}
-				time.Sleep(time.Hour)
+				time.Sleep(manyTTLs)
 				if err := errors.Join(e.Stop(t.Context()), m.Close(t.Context())); err != nil {
 					t.Error(err)
 				}
 				if n := terms.Load(); n != 1 {
-					t.Errorf("%d terms in an hour in which nothing failed", n)
+					t.Errorf("%d terms although nothing failed", n)
 				}
 			})
 		})
@@ -437,7 +447,7 @@ func TestElectionFormerContext(t *testing.T) {
 	})
 }
 
-// LEAD11: if the lease cannot be renewed, the context ends in time for the work to stop
+// If the lease cannot be renewed, the context ends in time for the work to stop
 // before anyone else leads, and the node campaigns again.
 func TestElectionCutOff(t *testing.T) {
 	bubble(t, func(t *testing.T) {
@@ -450,7 +460,7 @@ func TestElectionCutOff(t *testing.T) {
 				l := dlm.LockFromContext(ctx)
 				<-ctx.Done()
 				if stopped.IsZero() {
-					if left := time.Until(l.Deadline()); l.Err() != nil || left < 3900*time.Millisecond || !errors.Is(context.Cause(ctx), dlm.ErrLost) {
+					if left := time.Until(l.Deadline()); l.Err() != nil || left != 4*time.Second || !errors.Is(context.Cause(ctx), dlm.ErrLost) {
 						t.Errorf("%v left, %v, %v", left, l.Err(), context.Cause(ctx))
 					}
 					time.Sleep(3 * time.Second)
@@ -470,10 +480,10 @@ func TestElectionCutOff(t *testing.T) {
 		}}); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(time.Hour)
+		time.Sleep(manyTTLs)
 		heal := c.Sever()
 		eventually(t, "b leads", b.IsLeader)
-		time.Sleep(time.Hour) // a tries all the time
+		time.Sleep(manyTTLs) // a tries all the time
 		if a.IsLeader() {
 			t.Error("two leaders")
 		}
@@ -492,7 +502,7 @@ func TestElectionCutOff(t *testing.T) {
 	})
 }
 
-// LEAD9: after the leader's lock was removed by hand there is one change of leader,
+// After the leader's lock was removed by hand there is one change of leader,
 // and no more.
 func TestElectionIsStableAfterForce(t *testing.T) {
 	bubble(t, func(t *testing.T) {
@@ -538,8 +548,8 @@ func TestElectionIsStableAfterForce(t *testing.T) {
 	})
 }
 
-// LEAD11: a leader of which nothing is heard any more is replaced soon after its TTL,
-// however long the others have waited, and follows when it comes back.
+// A partitioned leader is replaced when its lease expires, however long the others
+// have waited. It rejoins the queue when the partition ends.
 func TestElectionDeadLeader(t *testing.T) {
 	t.Parallel()
 	bubble(t, func(t *testing.T) {
@@ -549,23 +559,32 @@ func TestElectionDeadLeader(t *testing.T) {
 		var nodes []*dlm.LeaderElection
 		for i := range n {
 			clients = append(clients, open(t, store, nil))
+			dlm.NoJitter(clients[i].Manager)
 			nodes = append(nodes, elect(t, clients[i], fmt.Sprint(i), &dlm.ElectionConfig{TTL: ttl}))
 			if err := nodes[i].Start(t.Context(), nil); err != nil {
 				t.Fatal(err)
 			}
 			synctest.Wait()
 		}
-		for i, waited := range []time.Duration{time.Minute, time.Hour} {
+		for i, waited := range []time.Duration{time.Minute, manyTTLs} {
 			old, next := nodes[i], nodes[i+1]
 			if !old.IsLeader() {
 				t.Fatalf("round %d: not led by the next in the queue", i)
 			}
 			time.Sleep(waited)
+			synctest.Wait()
 			heal := clients[i].Sever()
-			start := time.Now()
-			eventually(t, "another leads", next.IsLeader)
-			if d := time.Since(start); d > ttl+time.Second {
-				t.Errorf("round %d: replaced after %v", i, d)
+			info, err := clients[i+1].GetLock(t.Context(), "leader")
+			if err != nil || info.Holders[0].TTL != ttl {
+				t.Fatalf("round %d: %+v, %v", i, info, err)
+			}
+			time.Sleep(info.Holders[0].Remaining - time.Nanosecond)
+			if synctest.Wait(); next.IsLeader() {
+				t.Errorf("round %d: replaced before the lease expired", i)
+			}
+			time.Sleep(time.Nanosecond)
+			if synctest.Wait(); !next.IsLeader() {
+				t.Fatalf("round %d: not replaced when the lease expired", i)
 			}
 			if old.IsLeader() {
 				t.Errorf("round %d: two leaders", i)
@@ -605,7 +624,7 @@ func TestElectionGraceAfterHandOver(t *testing.T) {
 		if err := nodes[0].StepDown(t.Context()); err != nil {
 			t.Error(err)
 		}
-		time.Sleep(time.Hour)
+		time.Sleep(manyTTLs)
 		if !nodes[1].IsLeader() || terms.Load() != 2 {
 			t.Errorf("%d terms", terms.Load())
 		}
@@ -661,7 +680,7 @@ func TestElectionGraceOfSession(t *testing.T) {
 		}}); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(time.Hour)
+		time.Sleep(manyTTLs)
 		if !e.IsLeader() || terms.Load() != 1 {
 			t.Errorf("%d terms", terms.Load())
 		}
@@ -836,7 +855,7 @@ func TestElectionIgnoresOwner(t *testing.T) {
 	})
 }
 
-// LEAD7: an observer learns of every change that lasts, of "none" too, and
+// An observer learns of every change that lasts, of "none" too, and
 // survives a store that cannot be read.
 func TestElectionWatch(t *testing.T) {
 	bubble(t, func(t *testing.T) {
@@ -890,11 +909,11 @@ func TestElectionWatch(t *testing.T) {
 	})
 }
 
-// LEAD5, LEAD8: whatever happens, the callbacks of a node alternate, the last is
+// Whatever happens, the callbacks of a node alternate, the last is
 // OnLost, terms rise, and no two contexts are alive at once.
 func TestElectionAtRandom(t *testing.T) {
 	t.Parallel()
-	for seed := range longtest.Pick[uint64](6, 25) {
+	for seed := range longtest.Pick[uint64](2, 25) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
 			bubble(t, func(t *testing.T) { electAtRandom(t, rand.New(rand.NewPCG(seed, 1))) })

@@ -325,8 +325,11 @@ func TestMultiInOneStepFails(t *testing.T) {
 				if l != nil || !errors.Is(err, tt.want) || errors.Is(err, dlm.ErrIndeterminate) != tt.left {
 					t.Errorf("%v, %v", l, err)
 				}
-				if took := time.Since(began); tt.ctx > 0 && took > tt.ctx+time.Second {
-					t.Errorf("it took %v", took)
+				switch {
+				case tt.left:
+					wantSince(t, "it gave up the withdrawal", began, tt.ctx+500*time.Millisecond)
+				case tt.ctx > 0:
+					wantSince(t, "it returned", began, tt.ctx)
 				}
 				if failed := c.events.of(dlm.EventAcquireFailed); len(failed) != 1 {
 					t.Errorf("events: %+v", failed)
@@ -389,7 +392,7 @@ func TestMultiInOneStepLate(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if left := time.Until(l.Deadline()); left <= 0 || c.Calls(drivertest.OpAcquireAll) != 2 {
+		if left := time.Until(l.Deadline()); left != time.Second-dlm.DriftMargin(time.Second) || c.Calls(drivertest.OpAcquireAll) != 2 {
 			t.Errorf("%v are left after %d calls", left, c.Calls(drivertest.OpAcquireAll))
 		}
 		if err := l.Release(t.Context()); err != nil {

@@ -122,11 +122,11 @@ func TestMultiLongWait(t *testing.T) {
 				if renew == dlm.Off && left < ttl/10*8 || left < ttl/2 {
 					t.Errorf("%v are left", left)
 				}
-				time.Sleep(left - time.Millisecond)
+				time.Sleep(left - time.Nanosecond)
 				if err := l.Err(); err != nil {
 					t.Errorf("before its deadline: %v", err)
 				}
-				time.Sleep(time.Second)
+				time.Sleep(time.Nanosecond)
 				if renew == dlm.Off {
 					wantLoss(t, l.Err(), dlm.ReasonExpired)
 					return
@@ -155,7 +155,7 @@ func TestMultiLossWhileWaiting(t *testing.T) {
 				if lost, ok := errors.AsType[*dlm.LostError](err); !ok || lost.Key != "a" || errors.Is(err, context.Canceled) {
 					t.Errorf("the error is %v", err)
 				}
-				if waited := time.Since(began); waited > ttl {
+				if waited := time.Since(began); waited != ttl-dlm.DriftMargin(ttl) {
 					t.Errorf("it ended after %v", waited)
 				}
 				fault.Remove()
@@ -236,7 +236,7 @@ func TestMultiCancelled(t *testing.T) {
 		if !errors.Is(err, context.Canceled) || errors.Is(err, dlm.ErrLost) || errors.Is(err, dlm.ErrIndeterminate) {
 			t.Errorf("cancelled: %v", err)
 		}
-		if d := time.Since(began); d > time.Second {
+		if d := time.Since(began); d != 0 {
 			t.Errorf("it took %v", d)
 		}
 		c.free(t, "a", "b", "c")
@@ -341,7 +341,7 @@ func TestMultiLoss(t *testing.T) {
 
 type ownKey struct{}
 
-// The methods of the handle are right though the timers are late.
+// The methods report an expiry even if the timers are late.
 func TestMultiSuspended(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := open(t, memlock.NewStore(), nil)
@@ -368,14 +368,14 @@ func TestMultiExtend(t *testing.T) {
 		if err := l.Extend(t.Context(), time.Hour); !errors.Is(err, dlm.ErrNotApplied) || l.Err() != nil {
 			t.Errorf("one is not renewed: %v, %v", err, l.Err())
 		}
-		if d := time.Until(l.Deadline()); d > time.Minute {
+		if d := time.Until(l.Deadline()); d != time.Minute-dlm.DriftMargin(time.Minute) {
 			t.Errorf("the deadline is in %v", d)
 		}
 		fault.Remove()
 		if err := l.Extend(t.Context(), time.Hour); err != nil {
 			t.Error(err)
 		}
-		if d := time.Until(l.Deadline()); d < 58*time.Minute {
+		if d := time.Until(l.Deadline()); d != time.Hour-dlm.DriftMargin(time.Hour) {
 			t.Errorf("the deadline is in %v", d)
 		}
 		wantInvalid(t, l.Extend(t.Context(), 0))
@@ -529,7 +529,7 @@ func TestMultiFreshened(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				if left := time.Until(l.Deadline()); left < 650*time.Millisecond {
+				if left := time.Until(l.Deadline()); left != 700*time.Millisecond-dlm.DriftMargin(time.Second) {
 					t.Errorf("%v are left of a second, of which 300ms were the last extension", left)
 				}
 				if err := l.Release(t.Context()); err != nil {
@@ -540,7 +540,7 @@ func TestMultiFreshened(t *testing.T) {
 	}
 }
 
-// QUO6: no mixture of waiting, TTL and renewal lets two in at once, or asks the store
+// No mixture of waiting, TTL and renewal lets two in at once, or asks the store
 // for another TTL.
 func TestMultiMixtures(t *testing.T) {
 	keys := []string{"a", "b", "c"}

@@ -76,7 +76,7 @@ func TestOnceConfig(t *testing.T) {
 	}
 }
 
-// TTL8: a tick is run once, also by nodes whose clocks are behind and after a run
+// A tick is run once, also by nodes whose clocks are behind and after a run
 // of no time; the next one is run.
 func TestOnce(t *testing.T) {
 	bubble(t, func(t *testing.T) {
@@ -124,7 +124,7 @@ func TestOnceHold(t *testing.T) {
 			}
 		}
 		failure := errors.New("failure")
-		for _, run := range []time.Duration{0, 4 * time.Second, 9999 * time.Millisecond, 10 * time.Second, time.Hour} {
+		for _, run := range []time.Duration{0, 4 * time.Second, 9999 * time.Millisecond, 10 * time.Second, time.Minute} {
 			start := time.Now()
 			if err := o.Do(t.Context(), "t", func(context.Context) error {
 				time.Sleep(run)
@@ -137,14 +137,15 @@ func TestOnceHold(t *testing.T) {
 				t.Errorf("a run of %v took %v", run, d)
 			}
 			if d := time.Until(start.Add(10 * time.Second)); d > 0 {
-				time.Sleep(d - time.Millisecond)
+				time.Sleep(d - time.Nanosecond)
 				refused("within the hold")
-				time.Sleep(time.Millisecond)
+				time.Sleep(time.Nanosecond)
 			}
 			synctest.Wait()
 			if err := o.Wait(t.Context()); err != nil {
 				t.Error(err)
 			}
+			wantSince(t, "the hold ended", start, max(run, 10*time.Second))
 			if tokens := c.holders(t, "job@t"); len(tokens) != 0 {
 				t.Errorf("held after a run of %v, and %v", run, time.Since(start))
 			}
@@ -197,6 +198,22 @@ func TestOnceOutlivesManager(t *testing.T) {
 					}
 				})
 			}
+		})
+	}
+}
+
+func TestOnceStopsClaimingBeforeTheHoldCouldEnd(t *testing.T) {
+	for minHold, window := range map[time.Duration]time.Duration{
+		3 * time.Second: 2 * time.Second, 30 * time.Millisecond: 500 * time.Millisecond,
+	} {
+		bubble(t, func(t *testing.T) {
+			c := open(t, memlock.NewStore(), nil)
+			c.Inject(drivertest.Fault{Kind: drivertest.Hang, Op: drivertest.OpAcquire})
+			start := time.Now()
+			if _, err := guard(t, c, minHold).Claim(t.Context(), "t"); !errors.Is(err, context.DeadlineExceeded) {
+				t.Errorf("got %v, want a timeout", err)
+			}
+			wantSince(t, "the claim ended", start, window)
 		})
 	}
 }

@@ -109,6 +109,7 @@ func TestSemaphoreCrash(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		store := memlock.NewStore()
 		a, b := open(t, store, nil), open(t, store, nil)
+		dlm.NoJitter(b.Manager)
 		const ttl = 10 * time.Second
 		lost, err := a.sem(t, 2).Acquire(t.Context(), ttl)
 		if err != nil {
@@ -124,7 +125,7 @@ func TestSemaphoreCrash(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if waited := time.Since(began); waited < ttl-ttl/3 || waited > ttl+time.Second {
+		if waited := time.Since(began); waited != ttl {
 			t.Errorf("the permit came back after %v", waited)
 		}
 		wantLoss(t, lost.Err(), dlm.ReasonExpired)

@@ -13,7 +13,7 @@ import (
 	"github.com/go-dlm/dlm/memlock"
 )
 
-// REN13: a hold ends with its function, however that ends.
+// A hold ends with its function, however that ends.
 func TestWithDistributedLock(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		store := memlock.NewStore()
@@ -32,7 +32,7 @@ func TestWithDistributedLock(t *testing.T) {
 			if len(c.holders(t, "k")) != 1 || ctx.Value(ctxKey{}) != "value" {
 				t.Error("not under the lock, or without the caller's values")
 			}
-			time.Sleep(time.Hour)
+			time.Sleep(manyTTLs)
 			return ctx.Err()
 		})
 		if err != nil {
@@ -103,8 +103,23 @@ func TestWithDistributedLock(t *testing.T) {
 	})
 }
 
-// LOST10: when the observer is told of a loss, the handle says so too. REN12:
-// an observer that panics or blocks does no harm.
+func TestWithDistributedLockCancelsAtTheDeadline(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := open(t, memlock.NewStore(), &dlm.LockConfig{AutoRenew: dlm.Off})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		start := time.Now()
+		err := dlm.WithDistributedLock(ctx, c, "k", time.Second, func(ctx context.Context) error {
+			<-ctx.Done()
+			return nil
+		})
+		wantSince(t, "the function was canceled", start, time.Second-dlm.DriftMargin(time.Second))
+		wantLoss(t, err, dlm.ReasonExpired)
+	})
+}
+
+// A lock has ended by the time its loss is observed. An
+// observer that panics or blocks does no harm.
 func TestObserver(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var l *dlm.Lock
@@ -129,11 +144,11 @@ func TestObserver(t *testing.T) {
 		<-l.Done()
 		start := time.Now()
 		<-second.Done() // though the observer blocks
-		if d := time.Since(start); d > 2*time.Second {
+		if d := time.Since(start); d != time.Second-dlm.DriftMargin(11*time.Second)+dlm.DriftMargin(10*time.Second) {
 			t.Errorf("the second loss came after %v", d)
 		}
 		close(release)
-		if e := <-told; e.Kind != dlm.EventLost || e.Reason != dlm.ReasonExpired || e.Duration < 9*time.Second {
+		if e := <-told; e.Kind != dlm.EventLost || e.Reason != dlm.ReasonExpired || e.Duration != 10*time.Second-dlm.DriftMargin(10*time.Second) {
 			t.Errorf("event %+v", e)
 		}
 		<-told
