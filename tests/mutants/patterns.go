@@ -1,4 +1,86 @@
 package main
 
-// patternMutants are bugs in elections and the other patterns.
-var patternMutants = []mutant{}
+// patternMutants are bugs in elections and the other patterns, and bugs in core that
+// the simulation must catch by itself.
+var patternMutants = []mutant{
+	{
+		name: "simulation/renewal-deadline-from-response",
+		file: "renewer.go",
+		old:  "termOf(&result.Lease, sent)",
+		new:  "termOf(&result.Lease, now)",
+		pkg:  "./internal/simulation",
+		test: "^TestFaults$",
+	},
+	{
+		name: "simulation/acquisition-deadline-from-response",
+		file: "acquire.go",
+		old:  "a.accept(&granted, sent)",
+		new:  "a.accept(&granted, max(sent, m.clock.now()))",
+		pkg:  "./internal/simulation",
+		test: "^TestFaults$",
+	},
+	{
+		name: "simulation/hand-over-deadline-from-notification",
+		file: "internal/lease/wait.go",
+		old:  "Term{Sent: t.Sent,",
+		new:  "Term{Sent: now,",
+		pkg:  "./internal/simulation",
+		test: "^TestFaults$",
+	},
+	{
+		name: "election/no-grace-period",
+		file: "election_term.go",
+		old:  "if e.cfg.Grace == 0 {",
+		new:  "if e.cfg.Grace >= 0 {",
+		pkg:  ".",
+		test: "^TestLeadReportsAnUnrenewedLease$",
+	},
+	{
+		name: "election/lead-hides-loss",
+		file: "election_lead.go",
+		old:  "result, served.loss, r.err",
+		new:  "result, r.err",
+		pkg:  ".",
+		test: "^TestLeadReportsAForcedRelease$",
+	},
+	{
+		name: "election/nodes-share-an-owner",
+		file: "election.go",
+		old:  `WithOwner(ctx, "")`,
+		new:  "ctx",
+		pkg:  ".",
+		test: "^TestElectionIgnoresOwner$",
+	},
+	{
+		name: "once/hold-ends-early",
+		file: "once.go",
+		old:  "lock.AcquiredAt.Add(o.minHold)",
+		new:  "lock.AcquiredAt.Add(o.minHold - time.Millisecond)",
+		pkg:  ".",
+		test: "^TestOnceHold$",
+	},
+	{
+		name: "multilock/failure-keeps-keys",
+		file: "multilock.go",
+		old:  "return nil, l.giveBack(ctx, err)",
+		new:  "return nil, err",
+		pkg:  ".",
+		test: "^TestMultiCancelled$",
+	},
+	{
+		name: "semaphore/one-permit-too-many",
+		file: "semaphore.go",
+		old:  "&AcquireOptions{Limit: s.capacity})",
+		new:  "&AcquireOptions{Limit: s.capacity + 1})",
+		pkg:  ".",
+		test: "^TestSemaphoreCrash$",
+	},
+	{
+		name: "withlock/function-outlives-lock",
+		file: "withlock.go",
+		old:  "return fn(lock.Context(ctx))",
+		new:  "return fn(ctx)",
+		pkg:  ".",
+		test: "^TestWithDistributedLockCancelsAtTheDeadline$",
+	},
+}
