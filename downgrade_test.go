@@ -218,7 +218,8 @@ func TestDowngradeMaxHold(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(21 * time.Second)
+		<-read.Done()
+		wantAt(t, "the loss", write.AcquiredAt, time.Now(), time.Minute)
 		wantLoss(t, read.Err(), dlm.ReasonMaxHold)
 	})
 }
@@ -592,6 +593,31 @@ func TestDowngradeKeepsTheLoss(t *testing.T) {
 		})
 		wantLoss(t, err, dlm.ReasonGone)
 	})
+}
+
+// cancelOnDerive is a context that ends when a child with a timeout is derived from it.
+type cancelOnDerive struct {
+	context.Context
+	cancel context.CancelFunc
+}
+
+func (c cancelOnDerive) Deadline() (time.Time, bool) {
+	c.cancel()
+	return c.Context.Deadline()
+}
+
+// The context of another lock can end just as a call derives its own from it. That must
+// not deadlock the manager.
+func TestContextOfAnotherLockEndsDuringCall(t *testing.T) {
+	c := open(t, memlock.NewStore(), nil)
+	outer, write := c.lock(t, "outer", time.Minute), c.lock(t, "k", time.Minute)
+	ending := func() context.Context {
+		ctx, cancel := context.WithCancel(t.Context())
+		return cancelOnDerive{outer.Context(ctx), cancel}
+	}
+	wantErr(t, write.Extend(ending(), time.Minute), context.Canceled)
+	_, err := c.DowngradeLock(ending(), write)
+	wantErr(t, err, context.Canceled)
 }
 
 // trips is a context that has something happen just before it says whether it has

@@ -151,6 +151,11 @@ type lockContext struct {
 
 // Err reports a passed deadline even if the keeper's timer is late.
 func (c *lockContext) Err() error {
+	// Package context calls Err when it derives a child from a context that has ended.
+	// Extend and Downgrade derive theirs while they hold Manager.mu, which check takes.
+	if err := c.Context.Err(); err != nil {
+		return err
+	}
 	c.l.check()
 	return c.Context.Err()
 }

@@ -30,7 +30,7 @@ func (m *Manager) release(ctx context.Context, l *Lock) error {
 		ctx, cancel = releaseContext(ctx)
 		defer cancel()
 	}
-	now := m.clock.now()
+	now := m.clock.exactly()
 	m.mu.Lock()
 	for l.release.inFlight != nil {
 		other := l.release.inFlight
