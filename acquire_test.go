@@ -15,6 +15,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/driver/drivertest"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/memlock"
 )
 
@@ -176,7 +177,7 @@ func TestContextAlreadyDone(t *testing.T) {
 	}
 }
 
-// ACQ6: every way to fail can be told from the others.
+// Every way to fail can be told from the others.
 func TestErrorKinds(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		store := memlock.NewStore()
@@ -186,7 +187,7 @@ func TestErrorKinds(t *testing.T) {
 		_, err := c.TryLock(t.Context(), "k", time.Minute)
 		held, ok := errors.AsType[*dlm.LockConflictError](err)
 		if !ok || !errors.Is(err, dlm.ErrHeld) || held.Holder != l.Value || held.Key != "k" || held.Position != 0 ||
-			held.Remaining <= 0 || held.Remaining > time.Hour {
+			held.Remaining != time.Hour {
 			t.Errorf("TryLock on a held key: %v (%+v)", err, held)
 		}
 		wrapped, ok := errors.AsType[*dlm.Error](err)
@@ -223,7 +224,7 @@ func TestErrorKinds(t *testing.T) {
 	})
 }
 
-// I4: whatever happens to the answer, a failed acquisition leaves nothing.
+// Whatever happens to the answer, a failed acquisition leaves nothing.
 func TestFailedAcquireLeavesNothing(t *testing.T) {
 	for _, kind := range []drivertest.FaultKind{
 		drivertest.Fail, drivertest.Swallow, drivertest.Hang, drivertest.HangAfter,
@@ -337,7 +338,7 @@ func TestWithdrawalInBackground(t *testing.T) {
 		if !errors.Is(err, context.Canceled) || !errors.Is(err, dlm.ErrIndeterminate) || !errors.Is(err, dlm.ErrHeld) {
 			t.Errorf("AcquireLock: %v", err)
 		}
-		if d := time.Since(start); d > 2*time.Second {
+		if d := time.Since(start); d != 1500*ms {
 			t.Errorf("the call returned %v after its context ended", d-time.Second)
 		}
 		time.Sleep(time.Second)
@@ -352,13 +353,13 @@ func TestWithdrawalInBackground(t *testing.T) {
 	})
 }
 
-// ACQ3: a cancellation that meets the hand-over ends in one of two ways.
+// A cancellation that meets the hand-over ends in one of two ways.
 func TestCancelMeetsHandOver(t *testing.T) { bubble(t, testCancelMeetsHandOver) }
 
 func testCancelMeetsHandOver(t *testing.T) {
 	store := memlock.NewStore()
 	c, other := open(t, store, nil), open(t, store, nil)
-	for i := range 1500 {
+	for i := range longtest.Pick(200, 1500) {
 		l := c.lock(t, "k", time.Minute)
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
@@ -418,7 +419,7 @@ func TestHandOver(t *testing.T) {
 				t.Errorf("the waiter asked %d times", n)
 			}
 			// Its ticket's life of 7.5s is what it has until it is renewed.
-			if left := time.Until(got.Deadline()); left < 7*time.Second || left > 7500*time.Millisecond {
+			if left := time.Until(got.Deadline()); left != 7324*ms {
 				t.Errorf("the deadline is %v ahead", left)
 			}
 			time.Sleep(5 * time.Second)
@@ -433,7 +434,7 @@ func TestHandOver(t *testing.T) {
 	})
 }
 
-// REN11, WAIT11: without renewal, each of several waiters gets its whole TTL.
+// Without renewal, each of several waiters gets its whole TTL.
 func TestWholeTTLWithoutRenewal(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		store := memlock.NewStore()
@@ -452,7 +453,7 @@ func TestWholeTTLWithoutRenewal(t *testing.T) {
 				if want := time.Duration(i) * 20 * time.Second; at != want {
 					t.Errorf("waiter %d got it after %v, want %v", i, at, want)
 				}
-				if left := time.Until(l.Deadline()); left < 19500*time.Millisecond {
+				if left := time.Until(l.Deadline()); left != 19_799*ms {
 					t.Errorf("waiter %d has %v left", i, left)
 				}
 				<-l.Done()
@@ -463,7 +464,7 @@ func TestWholeTTLWithoutRenewal(t *testing.T) {
 	})
 }
 
-// ACQ7: those who wait are not sent away, however often they look in vain: only
+// Those who wait are not sent away, however often they look in vain: only
 // failures count against MaxRetries.
 func TestWaitersAreNotSentAway(t *testing.T) {
 	for _, subscribed := range []bool{true, false} {
@@ -502,7 +503,7 @@ func TestWaitersAreNotSentAway(t *testing.T) {
 	}
 }
 
-// ACQ9: wake-ups that lead to nothing take nothing off the time for which a waiter
+// Wake-ups that lead to nothing take nothing off the time for which a waiter
 // waits.
 func TestVainWakeUps(t *testing.T) {
 	bubble(t, func(t *testing.T) {
@@ -695,7 +696,7 @@ func TestStaleGrant(t *testing.T) {
 	})
 }
 
-// RED7: waiters are served by their own looking while the subscription is down.
+// Waiters are served by their own looking while the subscription is down.
 func TestWaitersWithoutSubscription(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		store := memlock.NewStore()
@@ -722,7 +723,7 @@ func TestWaitersWithoutSubscription(t *testing.T) {
 	})
 }
 
-// RED9: a store that refuses at once is not hammered, and waiters come through
+// A store that refuses at once is not hammered, and waiters come through
 // soon after it has healed.
 func TestOutageBackoff(t *testing.T) {
 	bubble(t, func(t *testing.T) {
@@ -755,7 +756,7 @@ func TestOutageBackoff(t *testing.T) {
 	})
 }
 
-// QUO5: a grant that was over before its answer came is not handed out.
+// A grant that was over before its answer came is not handed out.
 func TestLateAnswer(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := open(t, memlock.NewStore(), &dlm.LockConfig{MaxRetries: 3})
@@ -819,7 +820,7 @@ func TestManyWaiters(t *testing.T) {
 	})
 }
 
-// WAIT7: whatever a store says about the time that remains, a waiter looks
+// Whatever a store says about the time that remains, a waiter looks
 // again, and not all the time.
 func TestRemainingNonsense(t *testing.T) {
 	for _, tt := range []struct {
@@ -864,7 +865,7 @@ func TestRemainingNonsense(t *testing.T) {
 	}
 }
 
-// WAIT9: a subscription that comes and goes does not make all waiters ask all
+// A subscription that comes and goes does not make all waiters ask all
 // the time.
 func TestFlappingSubscription(t *testing.T) {
 	bubble(t, func(t *testing.T) {

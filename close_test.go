@@ -36,12 +36,13 @@ func TestCloseKeepsLockOfRunningFunction(t *testing.T) {
 		for _, c := range []struct{ stopping, closeTakes, successorAfter time.Duration }{
 			{2 * time.Second, 2 * time.Second, 2 * time.Second},
 			{20 * time.Second, 5 * time.Second, 20 * time.Second},
-			{time.Hour, 5 * time.Second, time.Minute},
+			{2 * time.Minute, 5 * time.Second, time.Minute},
 		} {
 			t.Run(name+"/"+c.stopping.String(), func(t *testing.T) {
 				bubble(t, func(t *testing.T) {
 					store := memlock.NewStore()
 					a, b := open(t, store, nil), open(t, store, nil)
+					dlm.NoJitter(b.Manager)
 					result, successor := make(chan error), make(chan time.Duration)
 					go func() {
 						result <- run(a.Manager, func(ctx context.Context) {
@@ -65,7 +66,7 @@ func TestCloseKeepsLockOfRunningFunction(t *testing.T) {
 					if (err != nil) != (c.stopping > c.closeTakes) || err != nil && !strings.Contains(err.Error(), `"k"`) {
 						t.Errorf("Close: %v, want an error naming the key only if the function outlasts it", err)
 					}
-					if got := (<-successor).Truncate(time.Second); got != c.successorAfter {
+					if got := (<-successor); got != c.successorAfter {
 						t.Errorf("the successor held after %v, want %v", got, c.successorAfter)
 					}
 					if err := <-result; !errors.Is(err, dlm.ErrClosed) {

@@ -330,7 +330,7 @@ func TestParty(t *testing.T) {
 	}
 }
 
-// RWM8: owners in several managers take keys in random order, singly and in groups. Each
+// Owners in several managers take keys in random order, singly and in groups. Each
 // circle is broken, and all come through.
 func TestDeadlockStorm(t *testing.T) {
 	bubble(t, func(t *testing.T) {

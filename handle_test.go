@@ -23,9 +23,9 @@ func wantHandleErr(t *testing.T, err, want error) {
 // wantFreeAfter asserts that key k is held for d more, and no longer.
 func wantFreeAfter(t *testing.T, c *client, d time.Duration) {
 	t.Helper()
-	time.Sleep(d - time.Millisecond)
+	advance(d - 1)
 	before := c.holders(t, "k")
-	time.Sleep(2 * time.Millisecond)
+	advance(1)
 	if after := c.holders(t, "k"); len(before) != 1 || len(after) != 0 {
 		t.Fatalf("holders just before and after %v: %v and %v", d, before, after)
 	}

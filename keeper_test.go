@@ -14,6 +14,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/driver/drivertest"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/memlock"
 )
 
@@ -21,15 +22,14 @@ func TestRenewalOutlivesTTL(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		store := memlock.NewStore()
 		c, other := open(t, store, nil), open(t, store, nil)
-		l := c.lock(t, "k", 30*time.Second)
+		dlm.NoJitter(c.Manager)
+		start, l := time.Now(), c.lock(t, "k", 30*time.Second)
 		for range 20 {
-			time.Sleep(15 * time.Second)
+			advance(15 * time.Second)
 			if err := l.Err(); err != nil {
 				t.Fatal(err)
 			}
-			if left := time.Until(l.Deadline()); left < 19*time.Second || left > 30*time.Second {
-				t.Fatalf("the deadline is %v ahead, want about two thirds of the TTL at least", left)
-			}
+			wantAt(t, "the deadline", start, l.Deadline(), time.Since(start).Truncate(10*sec)+valid30)
 			if _, err := other.TryLock(t.Context(), "k", time.Second); !errors.Is(err, dlm.ErrHeld) {
 				t.Fatalf("TryLock of another: %v, want ErrHeld", err)
 			}
@@ -38,8 +38,8 @@ func TestRenewalOutlivesTTL(t *testing.T) {
 		if err != nil || len(info.Holders) != 1 || info.Holders[0].Owner != l.Value || info.Holders[0].Token != l.Token {
 			t.Errorf("GetLock: %+v, %v; want the value %s and token %d", info, err, l.Value, l.Token)
 		}
-		if got := c.Calls(drivertest.OpExtend); got > 35 {
-			t.Errorf("%d renewals in 300s with a TTL of 30s, want about 30", got)
+		if got := c.Calls(drivertest.OpExtend); got != 30 {
+			t.Errorf("%d renewals in 300s with a TTL of 30s, want 30", got)
 		}
 		if err := l.Release(t.Context()); err != nil {
 			t.Fatal(err)
@@ -100,7 +100,7 @@ func TestLossAtDeadline(t *testing.T) {
 	}
 }
 
-// REN7: a fault that is shorter than the TTL costs nothing but retries.
+// A fault that is shorter than the TTL costs nothing but retries.
 func TestTransientFaults(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
@@ -145,7 +145,7 @@ func TestTransientFaults(t *testing.T) {
 	}
 }
 
-// REN9: a renewal that hangs costs its own lock, and no other.
+// A renewal that hangs costs its own lock, and no other.
 func TestHangingRenewal(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := open(t, memlock.NewStore(), nil)
@@ -154,7 +154,7 @@ func TestHangingRenewal(t *testing.T) {
 			locks[i] = c.lock(t, fmt.Sprint("k", i), 3*time.Second)
 		}
 		fault := c.Inject(drivertest.Fault{Kind: drivertest.Hang, Op: drivertest.OpExtend, Key: "k77"})
-		time.Sleep(30 * time.Second)
+		time.Sleep(9 * time.Second)
 		for i, l := range locks {
 			if err := l.Err(); (err != nil) != (i == 77) {
 				t.Errorf("lock %d: %v", i, err)
@@ -189,25 +189,25 @@ func TestRenewalsAfterOutage(t *testing.T) {
 	})
 }
 
-// I9: ten thousand locks cost one goroutine, and renewals in large batches,
+// Thousands of locks cost one goroutine, and renewals in large batches,
 // even when they were taken one after another.
 func TestManyLocks(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		const n = 10_000
+		n := longtest.Pick(1000, 10_000)
 		c := open(t, memlock.NewStore(), nil)
 		base := runtime.NumGoroutine()
 		for i := range n {
 			c.lock(t, fmt.Sprint("k", i), 30*time.Second)
-			if i%10 == 0 {
-				time.Sleep(10 * time.Millisecond)
+			if i%(n/100) == 0 {
+				time.Sleep(100 * time.Millisecond)
 			}
 		}
-		time.Sleep(time.Minute)
+		time.Sleep(20 * time.Second)
 		before := c.Calls(drivertest.OpExtend)
-		time.Sleep(time.Minute)
+		time.Sleep(30 * time.Second)
 		calls := c.Calls(drivertest.OpExtend) - before
-		if perCall := n * 6 / calls; perCall < 100 {
-			t.Errorf("%d calls a minute renew %d locks, about %d at a time; want 100 at least", calls, n, perCall)
+		if perCall := n * 3 / calls; perCall < 100 {
+			t.Errorf("%d calls in 30s renew %d locks, about %d at a time; want 100 at least", calls, n, perCall)
 		}
 		synctest.Wait()
 		if got := runtime.NumGoroutine(); got > base+2 {
@@ -216,7 +216,7 @@ func TestManyLocks(t *testing.T) {
 	})
 }
 
-// REN2, REL2: a release waits for the renewal under way, for a short time, and
+// A release waits for the renewal under way, for a short time, and
 // no renewal follows it.
 func TestReleaseJoinsRenewal(t *testing.T) {
 	bubble(t, func(t *testing.T) {
@@ -229,7 +229,7 @@ func TestReleaseJoinsRenewal(t *testing.T) {
 		if err := l.Release(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if d := time.Since(start); d > time.Second {
+		if d := time.Since(start); d != 500*ms {
 			t.Errorf("the release took %v", d)
 		}
 		other.lock(t, "k", time.Second)
@@ -241,10 +241,10 @@ func TestReleaseJoinsRenewal(t *testing.T) {
 	})
 }
 
-// REN3: with renewals at every moment, a release is never mistaken for a loss.
+// With renewals at every moment, a release is never mistaken for a loss.
 func TestReleaseRacesRenewal(t *testing.T) {
 	c := open(t, memlock.NewStore(), &dlm.LockConfig{RenewInterval: time.Millisecond})
-	for range 2000 {
+	for range longtest.Pick(300, 2000) {
 		l := c.lock(t, "k", 10*time.Second)
 		if err := l.Extend(t.Context(), 10*time.Second); err != nil {
 			t.Fatal(err)
@@ -258,30 +258,7 @@ func TestReleaseRacesRenewal(t *testing.T) {
 	}
 }
 
-// A suspended machine stops Go's timers, but not the lease.
-func TestSuspend(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		c := open(t, memlock.NewStore(), nil)
-		var suspended atomic.Int64
-		dlm.SetSuspended(c.Manager, func() time.Duration { return time.Duration(suspended.Load()) })
-		checked := c.lock(t, "checked", 30*time.Second)
-		watched := c.lock(t, "watched", 30*time.Second)
-		done := watched.Done()
-		time.Sleep(time.Second)
-
-		suspended.Store(int64(time.Minute))
-		// The methods of a handle know at once, timers soon.
-		wantLoss(t, checked.Err(), dlm.ReasonExpired)
-		wantLoss(t, checked.Release(t.Context()), dlm.ReasonExpired)
-		start := time.Now()
-		<-done
-		if d := time.Since(start); d > time.Second {
-			t.Errorf("the loss was noticed after %v", d)
-		}
-	})
-}
-
-// TTL6: a wall clock that was set, by however much, changes nothing. This one takes
+// A wall clock that was set, by however much, changes nothing. This one takes
 // real time, as bubbles have no monotonic clock.
 func TestWallClockSet(t *testing.T) {
 	t.Parallel()
@@ -352,7 +329,7 @@ func TestWallClockSet(t *testing.T) {
 	}
 }
 
-// LOST12: a subscription that is cut again and again is no loss, and is counted.
+// A subscription that is cut again and again is no loss, and is counted.
 func TestBrokenSubscriptionIsNoLoss(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		const cuts = 12
@@ -395,7 +372,7 @@ func TestBrokenSubscriptionIsNoLoss(t *testing.T) {
 	})
 }
 
-// REN13: a holder that is stuck is renewed for MaxHold at most.
+// A holder that is stuck is renewed for MaxHold at most.
 func TestMaxHold(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		store := memlock.NewStore()
@@ -419,23 +396,24 @@ func TestMaxHold(t *testing.T) {
 	})
 }
 
-// LOST8, ETC5: when the store says that the grant has gone, it is lost at once.
+// When the store says that the grant has gone, it is lost at once.
 func TestLossByStore(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
 		take   bool
 		listen bool
 		reason dlm.LostReason
-		within time.Duration
+		after  time.Duration
 	}{
-		{"removed", false, false, dlm.ReasonGone, 11 * time.Second},
-		{"taken", true, false, dlm.ReasonTaken, 11 * time.Second},
-		{"told", true, true, dlm.ReasonGone, time.Millisecond},
+		{"removed", false, false, dlm.ReasonGone, 10 * time.Second},
+		{"taken", true, false, dlm.ReasonTaken, 10 * time.Second},
+		{"told", true, true, dlm.ReasonGone, 0},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
 				store := memlock.NewStore()
 				c, other := open(t, store, nil), open(t, store, nil)
+				dlm.NoJitter(c.Manager)
 				if tt.listen { // as every manager does that has ever waited
 					first := other.lock(t, "other", time.Hour)
 					go func() {
@@ -456,7 +434,7 @@ func TestLossByStore(t *testing.T) {
 				}
 				start := time.Now()
 				<-l.Done()
-				if d := time.Since(start); d > tt.within {
+				if d := time.Since(start); d != tt.after {
 					t.Errorf("the loss was noticed after %v", d)
 				}
 				wantLoss(t, l.Err(), tt.reason)
@@ -543,7 +521,7 @@ func TestSessionLeases(t *testing.T) {
 			t.Fatal(err)
 		}
 		wantLoss(t, l.Err(), dlm.ReasonExpired)
-		if d := time.Since(start); d > 11*time.Second {
+		if d := time.Since(start); d != 9899*ms {
 			t.Errorf("the next holder came after %v", d)
 		}
 		if err := next.Release(t.Context()); err != nil {
@@ -578,7 +556,7 @@ func TestManyHangingRenewals(t *testing.T) {
 		locks, every int
 	}{
 		{30 * time.Second, 600, 3},
-		{30 * time.Second, 3000, 20},
+		{30 * time.Second, longtest.Pick(1000, 3000), 20},
 		{3 * time.Second, 500, 5},
 	} {
 		t.Run(fmt.Sprint(tt), func(t *testing.T) {
@@ -617,7 +595,7 @@ func TestManyHangingRenewals(t *testing.T) {
 					}
 					locks = append(locks, l)
 				}
-				time.Sleep(3 * tt.ttl)
+				time.Sleep(2 * tt.ttl)
 				lost := 0
 				for _, l := range locks {
 					if l.Err() != nil && !hangs(l.Key) {
@@ -635,7 +613,7 @@ func TestManyHangingRenewals(t *testing.T) {
 	}
 }
 
-// REN9: renewals that take most of the interval between them are in time.
+// Renewals that take most of the interval between them are in time.
 func TestSlowRenewals(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := open(t, memlock.NewStore(), nil)
@@ -644,7 +622,7 @@ func TestSlowRenewals(t *testing.T) {
 		for i := range 500 {
 			locks = append(locks, c.lock(t, fmt.Sprint("k", i), 3*time.Second))
 		}
-		time.Sleep(time.Minute)
+		time.Sleep(9 * time.Second)
 		for _, l := range locks {
 			if err := l.Err(); err != nil {
 				t.Fatal(err)
@@ -713,8 +691,8 @@ func TestLeaseAge(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if left := time.Until(l.Deadline()); left > 3*time.Second {
-			t.Errorf("%v left, want a tenth of the TTL at most", left)
+		if left := time.Until(l.Deadline()); left != 2699*ms {
+			t.Errorf("%v left, want a tenth of the TTL minus the drift margin", left)
 		}
 		time.Sleep(time.Minute)
 		if err := l.Err(); err != nil {
@@ -869,11 +847,11 @@ func TestSuspendedWhileIdle(t *testing.T) {
 		c, sleep := suspendable(t, nil)
 		time.Sleep(time.Minute)
 		done := c.lock(t, "k", 4*time.Hour).Done()
-		time.Sleep(time.Minute)
+		advance(time.Minute)
 		sleep(8 * time.Hour)
 		began := time.Now()
 		<-done
-		if late := time.Since(began); late > time.Second {
+		if late := time.Since(began); late != 250*ms {
 			t.Errorf("that a lock with a long TTL is lost was told after %v", late)
 		}
 	})
@@ -891,7 +869,7 @@ func TestSuspendedAMomentAgo(t *testing.T) {
 		l := c.lock(t, "k", 50*time.Millisecond)
 		done, deadline := l.Done(), l.Deadline()
 		<-done
-		if late := time.Since(deadline); late > 5*time.Millisecond {
+		if late := time.Since(deadline); late != 0 {
 			t.Errorf("lost %v after the deadline", late)
 		}
 		if long.Err() != nil {

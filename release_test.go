@@ -13,6 +13,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/driver/drivertest"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/memlock"
 )
 
@@ -50,7 +51,7 @@ func TestRelease(t *testing.T) {
 	})
 }
 
-// OWN1: a release that comes too late frees nobody else's lock.
+// A release that comes too late frees nobody else's lock.
 func TestLateRelease(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		store := memlock.NewStore()
@@ -68,7 +69,7 @@ func TestLateRelease(t *testing.T) {
 	})
 }
 
-// REL5: a hundred releases of one handle, beside a loss and a close.
+// A hundred releases of one handle, beside a loss and a close.
 func TestConcurrentRelease(t *testing.T) {
 	for range 50 {
 		store := memlock.NewStore()
@@ -177,7 +178,7 @@ func TestExtend(t *testing.T) {
 		if err := c.ExtendLock(t.Context(), l, time.Second); err != nil || remaining() != time.Minute {
 			t.Errorf("Extend: %v, %v remain", err, remaining())
 		}
-		if left := time.Until(l.Deadline()); left < 59*time.Second {
+		if left := time.Until(l.Deadline()); left != 59_399*ms {
 			t.Errorf("the deadline is %v ahead", left)
 		}
 
@@ -198,7 +199,7 @@ func TestExtend(t *testing.T) {
 	})
 }
 
-// REL4: one release that fails does not keep the others from being released.
+// One release that fails does not keep the others from being released.
 func TestCloseReleases(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		store := memlock.NewStore()
@@ -219,7 +220,7 @@ func TestCloseReleases(t *testing.T) {
 		defer cancel()
 		start := time.Now()
 		err := c.Close(ctx)
-		if d := time.Since(start); d > 2*time.Second {
+		if d := time.Since(start); d != 2*time.Second {
 			t.Errorf("Close took %v", d)
 		}
 		if err == nil || !strings.Contains(err.Error(), `"k3"`) || strings.Contains(err.Error(), `"k4"`) {
@@ -273,7 +274,7 @@ func TestReentry(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if left := time.Until(outer.Deadline()); left < 59*time.Minute {
+		if left := time.Until(outer.Deadline()); left != time.Hour-36_001*ms {
 			t.Errorf("the deadline is %v ahead", left)
 		}
 		// Neither another owner, nor another manager, nor no owner gets in.
@@ -357,12 +358,12 @@ func TestConcurrentReentry(t *testing.T) {
 	}
 }
 
-// OWN6: one manager shared by goroutines keeps their locks apart.
+// One manager shared by goroutines keeps their locks apart.
 func TestSharedManager(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := open(t, memlock.NewStore(), &dlm.LockConfig{AutoRenew: dlm.Off})
 		first := c.lock(t, "k", 200*time.Millisecond)
-		second, err := c.AcquireLock(t.Context(), "k", time.Minute) // OWN8
+		second, err := c.AcquireLock(t.Context(), "k", time.Minute)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -373,7 +374,7 @@ func TestSharedManager(t *testing.T) {
 	})
 }
 
-// OWN7: locks that are nested are kept apart by their names, however many names
+// Locks that are nested are kept apart by their names, however many names
 // there are.
 func TestNamesAreKeptApart(t *testing.T) {
 	t.Parallel()
@@ -398,7 +399,7 @@ func TestNamesAreKeptApart(t *testing.T) {
 		}
 	}
 	outer := take("outer")
-	for i := range 5_000 {
+	for i := range longtest.Pick(300, 5000) {
 		release(take(fmt.Sprint("inner ", i)))
 	}
 	if _, err := other.TryLock(t.Context(), "outer", time.Minute); !errors.Is(err, dlm.ErrHeld) || outer.Err() != nil {
@@ -407,7 +408,7 @@ func TestNamesAreKeptApart(t *testing.T) {
 	release(outer)
 }
 
-// OWN10: a lock belongs to whoever has the handle, not to the goroutine that took
+// A lock belongs to whoever has the handle, not to the goroutine that took
 // it. Another one may prolong and release it, and enters again as the same owner only.
 func TestAnyGoroutine(t *testing.T) {
 	type handle interface {
@@ -624,7 +625,7 @@ func TestCloseDeadStore(t *testing.T) {
 		if err := m.Close(t.Context()); err == nil {
 			t.Error("Close did not say that locks were left")
 		}
-		if d := time.Since(start); d > 16*time.Second {
+		if d := time.Since(start); d != 10*time.Second {
 			t.Errorf("Close took %v", d)
 		}
 	})
@@ -685,7 +686,7 @@ func TestReleaseBesideExtend(t *testing.T) {
 		if err := l.Release(t.Context()); err != nil {
 			t.Error(err)
 		}
-		if d := time.Since(start); d > time.Second {
+		if d := time.Since(start); d != 500*ms {
 			t.Errorf("the release took %v", d)
 		}
 		if err := <-extended; !errors.Is(err, dlm.ErrReleased) {

@@ -36,15 +36,15 @@ func TestAutoRenewOffOutlastsShortSession(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		then func(*testing.T, *client, *dlm.Lock)
-		want time.Duration // rounded down, so without the drift margin
+		want time.Duration
 	}{
-		{"healthy", func(*testing.T, *client, *dlm.Lock) {}, 59 * time.Second},
+		{"healthy", func(*testing.T, *client, *dlm.Lock) {}, 59_399 * ms},
 		{"extended", func(t *testing.T, _ *client, l *dlm.Lock) {
 			time.Sleep(55 * time.Second)
 			if err := l.Extend(t.Context(), 40*time.Second); err != nil {
 				t.Fatal(err)
 			}
-		}, 94 * time.Second},
+		}, 94_599 * ms},
 		{"extended slowly", func(t *testing.T, c *client, l *dlm.Lock) {
 			outage := c.Inject(drivertest.Fault{Kind: drivertest.Refuse, Op: drivertest.OpExtend})
 			time.Sleep(15 * time.Second)
@@ -53,10 +53,10 @@ func TestAutoRenewOffOutlastsShortSession(t *testing.T) {
 			if err := l.Extend(t.Context(), time.Minute); err != nil {
 				t.Fatal(err)
 			}
-		}, 74 * time.Second},
+		}, 74_399 * ms},
 		{"unconfirmed", func(_ *testing.T, c *client, _ *dlm.Lock) {
 			c.Inject(drivertest.Fault{Kind: drivertest.Fail, Op: drivertest.OpExtend})
-		}, 19 * time.Second},
+		}, 19_399 * ms},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
@@ -64,7 +64,7 @@ func TestAutoRenewOffOutlastsShortSession(t *testing.T) {
 				l := m.lock(t, "k", time.Minute)
 				c.then(t, m, l)
 				<-l.Done()
-				if got := time.Since(l.AcquiredAt).Truncate(time.Second); got != c.want {
+				if got := time.Since(l.AcquiredAt); got != c.want {
 					t.Errorf("held for %v, want %v", got, c.want)
 				}
 				wantLoss(t, l.Err(), dlm.ReasonExpired)
