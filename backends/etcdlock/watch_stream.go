@@ -1,6 +1,7 @@
 package etcdlock
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,8 +33,22 @@ func (s *singleStream) Watch(ctx context.Context, opts ...grpc.CallOption) (pb.W
 	stream, err := s.client.Watch(ctx, append(opts[:len(opts):len(opts)], grpc.WaitForReady(false))...)
 	if err != nil {
 		s.fail(err)
+		return nil, err
 	}
-	return stream, err
+	return strictStream{stream}, nil
+}
+
+// strictStream turns the server's rejection of a watch into an error of the stream.
+// clientv3's watcher loses track of a rejected watch, and its Close can then block forever.
+type strictStream struct{ pb.Watch_WatchClient }
+
+// Recv implements [pb.Watch_WatchClient].
+func (s strictStream) Recv() (*pb.WatchResponse, error) {
+	r, err := s.Watch_WatchClient.Recv()
+	if err == nil && r.Created && (r.Canceled || r.WatchId == clientv3.InvalidWatchID) {
+		return nil, errors.New(cmp.Or(r.CancelReason, "the server rejected a watch"))
+	}
+	return r, err
 }
 
 // watchFunc watches a range, or one key if end is empty, for deletions. It calls
