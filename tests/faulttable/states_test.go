@@ -25,6 +25,8 @@ type state struct {
 	// firstContact means that the managers of TryLock, Acquire, Get and List are
 	// opened in the state.
 	firstContact bool
+	// costly means that all clients need much CPU time at once, as for TLS handshakes.
+	costly bool
 }
 
 const timeoutCause = `deadline exceeded|no response|timeout|timed out`
@@ -49,7 +51,7 @@ var (
 	// The secret and certificate files are replaced. The server then stops accepting
 	// the old ones, and closes its connections.
 	filesReplaced = &state{
-		name: "files-replaced", outcome: mayFail, lasts: true,
+		name: "files-replaced", outcome: mayFail, lasts: true, costly: true,
 		cause: `reset by peer|broken pipe|EOF|connection (was |is )?(closed|lost)|closed (network )?connection|terminating connection`,
 	}
 

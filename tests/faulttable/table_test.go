@@ -60,8 +60,8 @@ func TestFaultTable(t *testing.T) {
 	}
 }
 
-// starting limits how many rows start their servers at once. That takes most of
-// the table's CPU time, and would starve the rows that are running.
+// starting limits how many rows start their servers, or are in a costly state, at once.
+// That takes most of the table's CPU time, and would starve the rows that are running.
 var starting = make(chan struct{}, 2)
 
 // scenario is a running row.
@@ -111,10 +111,13 @@ func runRow(t *testing.T, r row) {
 		s.startCell(ctx, t, &running, c.call, c.run)
 	}
 	s.began.change(func() {
-		started()
+		if !s.state.costly {
+			started()
+		}
 		s.begin()
 	})
 	s.ended.change(s.end)
+	started()
 	running.Wait()
 
 	if s.leftovers != nil && !t.Failed() {
