@@ -329,7 +329,7 @@ func TestPatternsThroughTheGuard(t *testing.T) {
 	n := &network{say: good}
 	c := checker(t, []string{"a"}, nil)
 	c.SetQuery(n.answer)
-	patterntest.Run(t, patterntest.Memory(nil, nil).Through(func(tb testing.TB, m dlm.OptionsManager) dlm.OptionsManager {
+	patterntest.RunSynctest(t, patterntest.Memory(nil, nil).Through(func(tb testing.TB, m dlm.OptionsManager) dlm.OptionsManager {
 		g, err := clockskew.NewGuard(m, c, nil)
 		if err != nil {
 			tb.Fatal(err)

@@ -335,7 +335,7 @@ func TestPatternsThroughTheWrapper(t *testing.T) {
 	t.Parallel()
 	free := secure.Limits{Rate: secure.Unlimited, Held: secure.Unlimited, Waiting: secure.Unlimited}
 	policy := &secure.Policy{Anonymous: "tests", MinTTL: time.Millisecond, MaxTTL: dlm.MaxTTL, Resize: true, PerClient: free, Total: free}
-	patterntest.Run(t, patterntest.Memory(nil, nil).Through(func(tb testing.TB, m dlm.OptionsManager) dlm.OptionsManager {
+	patterntest.RunSynctest(t, patterntest.Memory(nil, nil).Through(func(tb testing.TB, m dlm.OptionsManager) dlm.OptionsManager {
 		s, err := secure.New(m, policy)
 		if err != nil {
 			tb.Fatal(err)
