@@ -78,7 +78,7 @@ conformance: servers ## one backend's conformance suite; B=memory|sqlite|redis|â
 .PHONY: bench
 bench: servers ## Go benchmarks: BENCH=regexp BENCHTIME=1s; or beside other libraries: B=redis|etcd|â€¦ ARGS='-w 1,2'
 ifeq ($(B),)
-	go test -run '^$$' -bench '$(BENCH)' -benchtime '$(BENCHTIME)' -benchmem -count $(or $(COUNT),1) -timeout 60m work
+	go test -tags long -run '^$$' -bench '$(BENCH)' -benchtime '$(BENCHTIME)' -benchmem -count $(or $(COUNT),1) -timeout 60m work
 else
 	go run ./tests/bench -b '$(B)' $(ARGS)
 endif
