@@ -6,8 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/raft"
-
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/driver/drivertest"
@@ -20,15 +18,16 @@ var storms = regexp.MustCompile(`Storm|EveryCircle|CancelRaces|KeysAreIndependen
 
 // followerHarness opens backends on a follower of three nodes. Without the long
 // tag, storms get a single node, as replication is most of their cost.
-func followerHarness(tb testing.TB, heartbeatTimeout, window time.Duration, start func(*testCluster) *testCluster) *drivertest.Harness {
-	c := newCluster(tb, 3, func(cfg *Config) { cfg.MaxTTL, cfg.HeartbeatTimeout = dlm.MaxTTL, heartbeatTimeout })
+func followerHarness(tb testing.TB, window time.Duration) *drivertest.Harness {
+	// Heartbeats are the whole cost of waiting in fake time.
+	c := newCluster(tb, 3, func(cfg *Config) { cfg.MaxTTL, cfg.HeartbeatTimeout = dlm.MaxTTL, 5*time.Second })
 	c.policy, c.direct = defaultCompaction, true
 	var leader, follower int
 	if longtest.Enabled || !storms.MatchString(tb.Name()) {
-		leader, follower, _ = start(c).roles()
+		leader, follower, _ = c.startAll().roles()
 	} else {
 		c.size = 1
-		start(c)
+		c.startAll()
 	}
 	return &drivertest.Harness{
 		Open: func(tb testing.TB) driver.Backend {
@@ -40,10 +39,7 @@ func followerHarness(tb testing.TB, heartbeatTimeout, window time.Duration, star
 	}
 }
 
-// fakeTimeHarness has few heartbeats, which are the whole cost of waiting in fake time.
-func fakeTimeHarness(t *testing.T) *drivertest.Harness {
-	return followerHarness(t, 5*time.Second, time.Second, (*testCluster).startAll)
-}
+func fakeTimeHarness(t *testing.T) *drivertest.Harness { return followerHarness(t, time.Second) }
 
 func TestConformance(t *testing.T) {
 	drivertest.RunSynctest(t, fakeTimeHarness)
@@ -59,25 +55,6 @@ func TestOperations(t *testing.T) {
 	}
 }
 
-// The patterns run in real time, where a stall must not start an election.
 func TestPatterns(t *testing.T) {
-	patterntest.Run(t, patterntest.Over(func(tb testing.TB) *drivertest.Harness {
-		return followerHarness(tb, 10*time.Second, 0, startAndElect)
-	}))
-}
-
-// startAndElect starts the first election without waiting for the heartbeat timeout.
-func startAndElect(c *testCluster) *testCluster {
-	for i := c.size - 1; i >= 0; i-- { // node 0 creates the cluster once it finds its peers
-		c.start(i)
-	}
-	n := c.node(0)
-	eventually(c.tb, "the cluster exists", func() bool { return len(n.members()) == c.size })
-	req := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
-	n.passToLibrary(raft.RPC{Command: req, RespChan: make(chan raft.RPCResponse, 1)})
-	for i := range c.size {
-		_, err := c.backend(i).Inspect(c.tb.Context(), "ready")
-		must(c.tb, err)
-	}
-	return c
+	patterntest.RunSynctest(t, patterntest.Over(func(tb testing.TB) *drivertest.Harness { return followerHarness(tb, 0) }))
 }
