@@ -202,10 +202,10 @@ return 1`
 	for i := 0; i < longtest.Pick(30_000, 300_000); i += 10_000 {
 		r.s.MustDo("EVAL", fill, "0", fmt.Sprint(i))
 	}
-	m := r.plain()
-	r.take(m, "held", time.Hour)
+	b := r.backend(redislock.Options{})
+	mustAcquire(t, b, request("held", "a", time.Hour))
 	before := r.s.Commands()["evalsha"]
-	list, err := m.ListLocks(t.Context(), "", "", 0)
+	list, err := b.List(t.Context(), "", "", 0)
 	if err != nil || len(list) != 1 || list[0].Key != "held" {
 		t.Errorf("%+v, %v", list, err)
 	}
