@@ -89,7 +89,7 @@ func TestHealthyStoreLosesNothing(t *testing.T) {
 
 // simulate runs the workload for as many rounds as it takes until everything
 // required has occurred, and checks the history.
-func simulate(t *testing.T, cfg settings, required []occurrence, round func(s *simulation, run *verify.Run, round int)) *verify.Result {
+func simulate(t *testing.T, cfg settings, required []occurrence, round func(s *simulation, run *verify.Run, round int)) (result *verify.Result) {
 	var history verify.History
 	t.Cleanup(func() {
 		if !t.Failed() {
@@ -101,6 +101,12 @@ func simulate(t *testing.T, cfg settings, required []occurrence, round func(s *s
 			t.Logf("history: %s", path)
 		}
 	})
+	// Deferred, because synctest.Test does not return after a violation.
+	defer func() {
+		if result = verify.Check(history); result.Verdict != verify.Pass || result.LostEarly != 0 {
+			t.Errorf("the checker rejects the history:\n%v", result)
+		}
+	}()
 	synctest.Test(t, func(t *testing.T) {
 		s := newSimulation(t, cfg)
 		run, err := verify.Start(t.Context(), verify.Config{
@@ -123,11 +129,7 @@ func simulate(t *testing.T, cfg settings, required []occurrence, round func(s *s
 		}
 		t.Logf("in %v: %v", time.Since(s.began).Round(time.Second), s.counts)
 	})
-	result := verify.Check(history)
-	if result.Verdict != verify.Pass || result.LostEarly != 0 {
-		t.Errorf("the checker rejects the history:\n%v", result)
-	}
-	return result
+	return nil // the deferred function sets the result
 }
 
 func newSimulation(t *testing.T, cfg settings) *simulation {
