@@ -2,6 +2,7 @@ package etcdlock_test
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"net/http"
 	"net/http/httptest"
@@ -117,7 +118,7 @@ func TestNotEtcd(t *testing.T) {
 		t.Errorf("over TLS: %v", err)
 	}
 	cfg := clientConfig(secure)
-	cfg.TLS.RootCAs = nil
+	cfg.TLS.RootCAs = x509.NewCertPool()
 	wantProblem(t, attempt(t, cfg, ""), driver.ErrInvalid, etcdlock.ProblemTLS)
 	plain := clientConfig(single(t))
 	plain.TLS = secure[0].TLSConfig()
