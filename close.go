@@ -16,9 +16,9 @@ const (
 )
 
 // Close releases all held locks, ends all waits, and closes the backend. The
-// locks end with [ReasonClosed] before the store is contacted. The error names
-// each lock that could not be released; it expires with its TTL. The ticks that a
-// [Once] holds also stay until their TTL ends.
+// locks end with [ReasonClosed] before the store is contacted. A lock that could
+// not be released is named in the error, and expires with its TTL. The ticks that
+// a [Once] holds also stay until their TTL ends.
 //
 // A lock is not released while it protects a running function: that of
 // [WithDistributedLock], a run of a [Once], or the callbacks of a

@@ -27,8 +27,8 @@ func (m *Manager) Detach(ctx context.Context, lock *Lock) (Handle, error) {
 
 // ReleaseAfter ends a lock in this process and has the store keep the key held
 // for d more, even after this process exits. It has the limits of
-// [Manager.Detach]. If d is below the lock's TTL, it also needs a fair queue
-// with no waiters; otherwise the error matches [errors.ErrUnsupported].
+// [Manager.Detach]. A d below the lock's TTL works only if the store has a fair
+// queue and nobody is waiting; otherwise the error matches [errors.ErrUnsupported].
 //
 // After an error, check [Lock.Err]: if the lock is still held, the caller can
 // wait for d itself and then release it. Otherwise the key may be free before d.

@@ -71,4 +71,8 @@
 // acquisition in the store. The Owner fields of [HolderInfo], [WaiterInfo] and
 // [DeadlockWait] contain lock values. Everywhere else in this package, an owner is
 // the identity that [WithOwner] sets for re-entry. A handle is always a [Handle].
+//
+// A lease is the store's record of a lock, which expires unless it is renewed. In
+// a hand-over, a release grants the key directly to the next waiter. Some stores
+// tie leases to a session, which the backend keeps alive for all of them.
 package dlm

@@ -157,7 +157,7 @@ func (e *LeaderElection) begin(ctx context.Context) (*electionRun, context.Conte
 		select {
 		case <-e.run.done:
 		default:
-			return nil, nil, invalidf("the election runs already")
+			return nil, nil, invalidf("the election is already running")
 		}
 	}
 	ctx, cancel := context.WithCancel(ctx)

@@ -21,8 +21,8 @@ type ElectionConfig struct {
 	// if the renewal interval leaves no room for that.
 	//
 	// A lease can be shorter than the TTL: between a hand-over and the first
-	// renewal, and on stores with shorter sessions. The grace period then shrinks,
-	// at most to half the time from the planned renewal to the deadline.
+	// renewal, and on stores with shorter sessions. The grace period can then be
+	// shorter, but not below half the time from the planned renewal to the deadline.
 	Grace time.Duration
 	// RetryInterval is the delay after a campaign has failed despite the manager's
 	// own retries (see [LockConfig]). It doubles with each further failure, up to

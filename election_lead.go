@@ -17,12 +17,14 @@ import (
 //
 // If leadership was lost while fn ran, the error matches [ErrLost] even if fn
 // returned nil. Call Lead again to rejoin the election. After [Manager.Close],
-// the error also matches [ErrClosed].
+// the error also matches [ErrClosed]. StepDown and Stop are not losses: Lead then
+// returns what fn returned.
 //
-// If ctx ends or Stop is called before the node is elected, fn is not called and
-// the error matches the context's error. While it waits, Lead retries store
-// failures and reports permanent errors as [LeaderElection.Run] does. Only one
-// call of Lead, Run or Start can be active; another fails with [ErrInvalid].
+// If ctx ends before the node is elected, fn is not called and the error matches
+// ctx's error; after Stop, it matches [context.Canceled]. While it waits, Lead
+// retries store failures and reports permanent errors as [LeaderElection.Run]
+// does. Only one call of Lead, Run or Start can be active; another fails with
+// [ErrInvalid].
 func (e *LeaderElection) Lead(ctx context.Context, fn func(ctx context.Context, term int64) error) error {
 	if fn == nil {
 		return invalidf("function is nil")

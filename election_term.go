@@ -32,7 +32,7 @@ func (e *LeaderElection) termOf(ctx context.Context) *term {
 }
 
 // errLeaseEnds is the cause of a term that ends because its grace period has begun.
-var errLeaseEnds = fmt.Errorf("%w: the lease of the leader was not renewed in time, or may not be renewed any longer", ErrLost)
+var errLeaseEnds = fmt.Errorf("%w: the leader's lease is about to end: it was not renewed in time, or has reached its maximum hold time", ErrLost)
 
 // lead serves one term, and returns after all its callbacks. It reports whether the
 // term ended on request, and the error of the release.

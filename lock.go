@@ -242,9 +242,8 @@ func (l *Lock) Extend(ctx context.Context, ttl time.Duration) error {
 // the latest, and Release may be called again. In all other cases, a second
 // Release returns the result of the first.
 //
-// If ctx derives from this lock's [Lock.Context], Release ignores the
-// cancellation that it causes itself. It then runs until ctx's deadline, for at
-// most 5s.
+// ctx can derive from this lock's [Lock.Context], although Release cancels that
+// context. The request to the store then runs until ctx's deadline, for at most 5s.
 func (l *Lock) Release(ctx context.Context) error {
 	if l == nil || l.g == nil {
 		return invalidf("lock is nil or was not acquired")

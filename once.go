@@ -18,8 +18,8 @@ import (
 // the run began. The assumptions are those of any lock; see docs/GUARANTEES.md.
 //
 // A node that cannot reach the store skips the tick after two thirds of the minimum
-// hold (at least 500ms), with an error that matches [context.DeadlineExceeded]. A
-// later claim could find the tick free again.
+// hold (at least 500ms), with an error that matches [context.DeadlineExceeded]. If it
+// waited longer, another node's hold could end, and the tick would run twice.
 //
 // The limits are:
 //

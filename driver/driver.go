@@ -7,7 +7,8 @@
 // An owner is the unique value of one acquisition. A grant is an owner's hold on a
 // key; it has a fencing token and a TTL, and a [Lease] describes it. A ticket is a
 // waiter's entry in the key's queue. A hand-over grants a key to the next waiter in
-// the step that frees it.
+// the step that frees it. A party is a group of acquisitions that wait together, such
+// as those under one dlm.WithOwner id.
 //
 // # What to implement
 //
@@ -241,7 +242,7 @@ const (
 	EventUp EventKind = iota + 1
 	// EventGrant reports a hand-over and carries the lease. Until Acquire or Extend
 	// confirms it, the grant lasts for its TTL or three quarters of the liveness window,
-	// whichever is shorter. That time starts no earlier than the waiter's last Acquire.
+	// whichever is shorter. The waiter counts that time from its last Acquire request.
 	EventGrant
 	// EventWake asks a waiter to call Acquire now. It may be sent more than once.
 	EventWake
@@ -363,7 +364,7 @@ type Resizer interface {
 	//
 	// If the current limit is not from, or the owner already has a grant or ticket,
 	// Resize acts exactly like Acquire. A repeated or delayed request therefore cannot
-	// undo a later change, unless its owner has left and the limit is from again.
+	// undo a later change, unless its owner has released and the limit equals from again.
 	//
 	// Existing holders and waiters keep sending their old limit. If an owner has a grant
 	// or ticket with a limit above 1, Acquire must accept any limit above 1 from it and

@@ -8,8 +8,8 @@ import (
 
 // LivenessWindow returns the liveness window to use in a harness for tb. It returns
 // short for the cases that wait for a ticket to lapse, and for tests outside [Run]
-// and package patterntest. The other cases get five times as much, because their
-// waiters do not refresh their tickets.
+// and package patterntest. For the other cases it returns five times short, so that
+// their tickets do not lapse: their waiters do not refresh them.
 func LivenessWindow(tb testing.TB, short time.Duration) time.Duration {
 	dir, name := path.Split(tb.Name())
 	switch path.Base(dir) {

@@ -50,15 +50,16 @@ type queued[C comparable] struct {
 type request struct{ since time.Time }
 
 // NewBatcher returns a Batcher that groups concurrent calls and passes each group to
-// send. A batch has up to most calls, all for different keys. Calls are queued while
-// underWay requests are in flight. A request stops counting after 20ms.
+// send. A batch has at most maxBatch calls, all for different keys. Calls are queued
+// while maxInFlight requests are in flight. A request that has taken more than 20ms
+// no longer counts towards that limit.
 //
 // send runs in its own goroutine. It must call take exactly once and promptly,
 // because no other batch starts until then. take returns the batch, which is empty if
 // all calls were withdrawn. send returns when its request has finished, and must not
 // panic.
-func NewBatcher[C comparable](most, underWay int, send func(take func() []C)) *Batcher[C] {
-	return &Batcher[C]{most: most, underWayMost: underWay, send: send, keys: make(map[string]struct{})}
+func NewBatcher[C comparable](maxBatch, maxInFlight int, send func(take func() []C)) *Batcher[C] {
+	return &Batcher[C]{most: maxBatch, underWayMost: maxInFlight, send: send, keys: make(map[string]struct{})}
 }
 
 // Enter submits a call for a key. If end is not nil, the caller must send the call

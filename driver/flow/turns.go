@@ -29,8 +29,8 @@ type turn struct {
 	waiting []chan struct{} // each is closed when its turn has come
 }
 
-// NewTurns returns a Turns that admits up to most callers per key.
-func NewTurns(most int) *Turns { return &Turns{most: most, keys: make(map[string]*turn)} }
+// NewTurns returns a Turns that admits at most limit callers per key at a time.
+func NewTurns(limit int) *Turns { return &Turns{most: limit, keys: make(map[string]*turn)} }
 
 // Take waits for a turn on the key. The turn ends when the caller calls leave, or
 // after one second. If ctx ends first, the error matches ctx.Err() and
