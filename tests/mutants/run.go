@@ -27,7 +27,8 @@ type trial struct {
 
 // try runs the mutant's test. It returns an error unless the test fails.
 //
-// The race detector is off: a mutant must be caught by an assertion.
+// The race detector is off: a mutant must be caught by an assertion. So are compiler
+// optimisations, because compiling takes most of the time.
 func (m mutant) try(ctx context.Context, root string) (trial, error) {
 	dir, err := os.MkdirTemp("", "dlm-mutant-")
 	if err != nil {
@@ -38,7 +39,8 @@ func (m mutant) try(ctx context.Context, root string) (trial, error) {
 	if err != nil {
 		return trial{}, err
 	}
-	cmd := exec.CommandContext(ctx, "go", "test", "-json", "-vet=off", "-count=1", "-failfast", "-parallel=16", "-timeout=3m", "-run", m.test, m.pkg)
+	cmd := exec.CommandContext(ctx, "go", "test", "-json", "-vet=off", "-count=1", "-failfast", "-parallel=16", "-timeout=3m",
+		"-gcflags=github.com/go-dlm/dlm/...=-N -l -dwarf=false", "-run", m.test, m.pkg)
 	cmd.Dir = root
 	cmd.Env = append(os.Environ(), "GOFLAGS="+os.Getenv("GOFLAGS")+" -overlay="+overlay, "DLM_TEST_REQUIRE=all")
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
