@@ -4,8 +4,9 @@ SHELL := /bin/bash
 
 # Use the workspace beside this file, whatever the caller has set.
 export GOWORK :=
-# VCS stamping fails in a clone that belongs to another user.
-export GOFLAGS := $(strip $(GOFLAGS) -buildvcs=false)
+# VCS stamping fails in a clone that belongs to another user. With -trimpath, all
+# clones and worktrees share their results in the build cache.
+export GOFLAGS := $(strip $(GOFLAGS) -buildvcs=false -trimpath)
 
 bin := $(CURDIR)/bin
 gotest := scripts/go-test.sh

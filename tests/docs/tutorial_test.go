@@ -38,7 +38,7 @@ func TestTutorial(t *testing.T) {
 	).Replace(tutorialScript(t))
 	cmd := exec.CommandContext(t.Context(), "sh", "-ec", script)
 	cmd.Dir, cmd.Stderr = "../..", t.Output()
-	cmd.Env = append(os.Environ(), "TMPDIR="+t.TempDir(), "GOFLAGS=-buildvcs=false -ldflags=-s")
+	cmd.Env = append(os.Environ(), "TMPDIR="+t.TempDir(), "GOFLAGS=-buildvcs=false -trimpath -ldflags=-s")
 	out, err := cmd.Output()
 	match := tutorialOutput.FindStringSubmatch(string(out))
 	if err != nil || match == nil {

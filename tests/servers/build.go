@@ -80,12 +80,23 @@ func builtPath(name string) (string, error) {
 	return filepath.Join(cache, "dlm-test-servers", fmt.Sprintf("%s-%x", name, hash.Sum(nil)[:12])), nil
 }
 
-func sourcesOf(name string) (string, error) {
-	_, file, _, ok := runtime.Caller(0)
-	if !ok || !filepath.IsAbs(file) {
-		return "", errors.New("the sources are not known, as this was built with -trimpath")
+// repositoryRoot is the nearest directory at or above the working directory that has a go.work.
+var repositoryRoot = sync.OnceValues(func() (string, error) {
+	dir, err := os.Getwd()
+	for ; err == nil; dir = filepath.Dir(dir) {
+		if _, err := os.Stat(filepath.Join(dir, "go.work")); err == nil {
+			return dir, nil
+		}
+		if dir == filepath.Dir(dir) {
+			err = errors.New("the working directory is outside the repository")
+		}
 	}
-	return filepath.Join(filepath.Dir(file), name), nil
+	return "", err
+})
+
+func sourcesOf(name string) (string, error) {
+	root, err := repositoryRoot()
+	return filepath.Join(root, "tests", "servers", name), err
 }
 
 func build(name string) (string, error) {
