@@ -83,6 +83,9 @@ func pgxURL(u *storeurl.URL) string {
 		if name != "options" {
 			value, _ = url.PathUnescape(rawValue)
 		}
+		if fileParam.FindString(pair) == pair {
+			value = u.ExpandPath("parameter "+name, value)
+		}
 		query = append(query, rawName+"="+strings.ReplaceAll(url.QueryEscape(value), "+", "%20"))
 	}
 	hosts := slices.Clone(u.Hosts)

@@ -3,11 +3,17 @@ package sqlitelock
 import (
 	"context"
 	"errors"
+	"fmt"
+	"io/fs"
+	"net/url"
+	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/setting"
 	"github.com/go-dlm/dlm/internal/storeurl"
 )
 
@@ -16,6 +22,10 @@ func init() { dlmurl.Register(parseURL, "sqlite") }
 var errRelativeURL = errors.New("the path must be absolute, with three slashes as in sqlite:///var/lib/locks.db")
 
 func parseURL(text string, env dlmurl.Env) (*dlmurl.Store, error) {
+	text, err := expandFirstElement(text, env)
+	if err != nil {
+		return nil, err
+	}
 	if rest := strings.TrimPrefix(text, "sqlite:"); rest != "" && rest[0] != '/' && rest[0] != '?' {
 		return nil, errRelativeURL
 	}
@@ -32,6 +42,7 @@ func parseURL(text string, env dlmurl.Env) (*dlmurl.Store, error) {
 		u.Failf("parameter group needs a group and a path, as in sqlite:///var/lib/dlm/locks.db?group=ops")
 	}
 	store := &dlmurl.Store{Name: "sqlite", File: u.Path}
+	u.Check(checkLiteral(store.File))
 	if store.File == "" {
 		store.File, err = defaultFile(env)
 		u.Check(err)
@@ -46,6 +57,36 @@ func parseURL(text string, env dlmurl.Env) (*dlmurl.Store, error) {
 		return storeurl.Adopt(b, err, nil)
 	}
 	return store, u.Finish()
+}
+
+var firstElement = regexp.MustCompile(`^sqlite:(?://)?([~$][^/?]*)/`)
+
+// expandFirstElement handles sqlite://~/PATH and sqlite://$NAME/PATH. Nothing else is
+// expanded: older versions take it literally, and would use another file.
+func expandFirstElement(text string, env dlmurl.Env) (string, error) {
+	match := firstElement.FindStringSubmatch(text)
+	if match == nil {
+		return text, nil
+	}
+	dir, err := setting.Expand(match[1], env)
+	if err == nil && !filepath.IsAbs(dir) {
+		err = errRelativeURL
+	}
+	return (&url.URL{Scheme: "sqlite", Path: dir}).String() + "/" + text[len(match[0]):], err
+}
+
+// checkLiteral refuses to create a directory such as /~.
+func checkLiteral(path string) error {
+	relative := strings.TrimLeft(path, "/")
+	first, _, isDir := strings.Cut(relative, "/")
+	if !isDir || !setting.NeedsExpansion(first) {
+		return nil
+	}
+	if _, err := os.Lstat("/" + first); !errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return fmt.Errorf("%s is not expanded after three slashes; write sqlite://%s or an absolute path, in all processes that share the locks",
+		first, relative)
 }
 
 // defaultFile returns the file in the user's state directory. The XDG base

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/internal/setting"
 	"github.com/go-dlm/dlm/internal/storeurl"
 )
 
@@ -47,7 +48,10 @@ func (a *app) backendURL() (text, source string, err error) {
 		return text, "DLM_BACKEND", nil
 	}
 	if path, set := a.LookupEnv("DLM_BACKEND_FILE"); set {
-		if text, err = storeurl.ReadSecret(path); err != nil {
+		if path, err = setting.Path(path, a.LookupEnv); err == nil {
+			text, err = storeurl.ReadSecret(path)
+		}
+		if err != nil {
 			return "", "", exitWith(exitStore, "DLM_BACKEND_FILE: %w", err)
 		}
 		return text, "DLM_BACKEND_FILE", nil

@@ -103,6 +103,7 @@ func (a *app) root() *cobra.Command {
 			return usageError("missing command; see dlm --help")
 		},
 	}
+	root.PersistentPreRunE = a.expandPaths
 	root.SetVersionTemplate("{{.Version}}\n")
 	root.SetHelpTemplate("{{if .HasParent}}" + root.HelpTemplate() + "{{else}}" + rootHelp + "{{end}}")
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error { return a.syntaxError(err, cmd.CommandPath()) })

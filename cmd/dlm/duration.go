@@ -7,24 +7,22 @@ import (
 	"time"
 
 	"github.com/spf13/pflag"
+
+	"github.com/go-dlm/dlm/internal/setting"
 )
 
 var (
 	bareNumber  = regexp.MustCompile(`^-?[\d.]+$`)
-	leadingDays = regexp.MustCompile(`^([\d.]+)d(\d.*)?$`)
 	errDuration = errors.New("must be a number of seconds or a duration such as 500ms, 10m, 1h30m or 1d")
 )
 
-// parseDuration extends [time.ParseDuration] with bare seconds and days.
+// parseDuration extends [setting.ParseDuration] with the bare seconds of flock(1).
 func parseDuration(text string) (time.Duration, error) {
 	text = strings.TrimSpace(text)
 	if bareNumber.MatchString(text) {
 		text += "s"
-	} else if match := leadingDays.FindStringSubmatch(text); match != nil {
-		// ParseDuration adds up repeated units and checks for overflow.
-		text = strings.Repeat(match[1]+"h", 24) + match[2]
 	}
-	d, err := time.ParseDuration(text)
+	d, err := setting.ParseDuration(text)
 	if err != nil {
 		return 0, errDuration
 	}

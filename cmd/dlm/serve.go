@@ -33,7 +33,8 @@ SIGHUP reloads the clients file and the certificates. SIGTERM drains the node.
 The exit code is 78 for invalid settings and 69 if the server fails.`,
 		Example: `  dlm serve &
   dlm --backend dlm://127.0.0.1 run backup -- ./backup.sh`,
-		Args: cobra.NoArgs,
+		Args:             cobra.NoArgs,
+		PersistentPreRun: func(*cobra.Command, []string) {}, // Load expands the paths
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if cmd.Flags().Changed("backend") {
 				return usageError("dlm serve takes --store, not --backend")

@@ -17,6 +17,8 @@ import (
 	"github.com/go-dlm/dlm/internal/daemon/access"
 	"github.com/go-dlm/dlm/internal/daemon/server"
 	"github.com/go-dlm/dlm/internal/daemon/yamlflags"
+	"github.com/go-dlm/dlm/internal/setting"
+	"github.com/go-dlm/dlm/internal/setting/settingflag"
 )
 
 // DefaultAddr is where the API listens by default.
@@ -45,10 +47,11 @@ type Config struct {
 	raftFlags                  *pflag.FlagSet // those that do not apply to --store
 
 	// Set by Load.
-	store *dlmurl.Store
-	auth  *access.Authenticator
-	tls   *reloadableTLS
-	level slog.Level
+	location *location // nil if the data is at an absolute path or on a server
+	store    *dlmurl.Store
+	auth     *access.Authenticator
+	tls      *reloadableTLS
+	level    slog.Level
 }
 
 // NewConfig returns the default settings.
@@ -67,6 +70,7 @@ func NewConfig() *Config {
 	f.StringVar(&c.logLevel, "log-level", "info", "debug, info, warn or error")
 	f.StringVar(&c.logFormat, "log-format", "text", "text or json")
 	f.DurationVar(&c.drainLimit, "drain-timeout", 10*time.Second, "time for calls to finish on shutdown")
+	f.VisitAll(settingflag.AcceptDays)
 	return c
 }
 
@@ -119,7 +123,8 @@ func (c *Config) defineLimitFlags(f *pflag.FlagSet) {
 // error has one line for each problem.
 func (c *Config) Load(env dlmurl.Env) error {
 	errs := c.applyEnv(env)
-	errs = append(errs, c.applyFile()...)
+	errs = append(errs, c.applyFile(env)...)
+	errs = append(errs, settingflag.ExpandPaths(c.Flags, env, "config", "data-dir")...)
 	errs = slices.Concat(errs, c.checkEmptyEnv(env), c.checkRanges(), c.checkLogging(), c.checkListen(), c.loadCredentials())
 	if c.Flags.Changed("store") {
 		return errors.Join(append(errs, c.loadStore(env)...)...)
@@ -156,10 +161,15 @@ func (c *Config) applyEnv(env dlmurl.Env) (errs []error) {
 	return errs
 }
 
-func (c *Config) applyFile() []error {
+func (c *Config) applyFile(env dlmurl.Env) []error {
 	if c.file == "" {
 		return nil
 	}
+	path, err := setting.Path(c.file, env)
+	if err != nil {
+		return []error{fmt.Errorf("config: %w", err)}
+	}
+	c.file = path
 	data, err := os.ReadFile(c.file)
 	if err != nil {
 		return []error{fmt.Errorf("config: %w", err)}

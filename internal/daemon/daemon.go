@@ -41,6 +41,7 @@ func Run(ctx context.Context, cfg *Config, logs io.Writer, reload <-chan os.Sign
 		return err
 	}
 	defer listener.Close()
+	d.noteLocation()
 	if err := d.openStore(ctx); err != nil {
 		return err
 	}

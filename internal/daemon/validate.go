@@ -100,7 +100,7 @@ func (c *Config) loadStore(env dlmurl.Env) (errs []error) {
 	if reason := unservable(c.store.Name, strings.ToLower(c.storeURL)); reason != nil {
 		errs = append(errs, fmt.Errorf("store: cannot serve %v: %w; use Redis, PostgreSQL tables or SQLite", c.store, reason))
 	}
-	return errs
+	return append(errs, c.checkStoreFile(env))
 }
 
 var (
@@ -123,7 +123,7 @@ func unservable(name, storeURL string) error {
 }
 
 func (c *Config) loadRaft(env dlmurl.Env) (errs []error) {
-	c.raft.Dir = cmp.Or(c.raft.Dir, defaultDataDir(env))
+	errs = append(errs, c.loadDataDir(env))
 	c.raft.Peers = apiconv.Map(c.raft.Peers, strings.TrimSpace)
 	errs = append(errs, c.loadPeerTLS())
 	if info, err := os.Stat(c.raft.Dir); err == nil && !info.IsDir() {
@@ -141,17 +141,6 @@ func (c *Config) loadRaft(env dlmurl.Env) (errs []error) {
 	// checkRanges has validated these.
 	c.raft.MaxTTL, c.raft.MaxLocks, c.raft.MaxWaiters = c.perClient.MaxTTL, c.limits.MaxLocks, c.limits.MaxWaiters
 	return errs
-}
-
-// defaultDataDir does not depend on the working directory: a node that started
-// empty elsewhere would forget its locks.
-func defaultDataDir(env dlmurl.Env) string {
-	for _, base := range [][2]string{{"STATE_DIRECTORY", "raft"}, {"XDG_STATE_HOME", "dlm/raft"}, {"HOME", ".local/state/dlm/raft"}} {
-		if dir, _ := env(base[0]); filepath.IsAbs(dir) {
-			return filepath.Join(dir, base[1])
-		}
-	}
-	return ""
 }
 
 func (c *Config) loadPeerTLS() error {

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strconv"
 	"time"
+
+	"github.com/go-dlm/dlm/internal/setting"
 )
 
 // Check records err unless an error is already recorded.
@@ -59,7 +61,16 @@ func (u *URL) Bool(name string) bool {
 
 // Duration takes a duration parameter. It returns 0 if the parameter is absent.
 func (u *URL) Duration(name string, least, most time.Duration) time.Duration {
-	return bounded(u, name, "a duration such as 10s", time.ParseDuration, least, most)
+	return bounded(u, name, "a duration such as 10s", setting.ParseDuration, least, most)
+}
+
+// ExpandPath expands ~ and variables in the path that a parameter or a variable gives.
+func (u *URL) ExpandPath(source, path string) string {
+	expanded, err := setting.Path(path, u.env)
+	if err != nil {
+		u.failFile(source, err)
+	}
+	return expanded
 }
 
 // Int takes an integer parameter. It returns 0 if the parameter is absent.

@@ -58,7 +58,7 @@ func (u *URL) SecretParamSource(param string, variables ...string) func() string
 }
 
 func (u *URL) secretFile(source, path string) func() string {
-	secret, err := SecretFile(path)
+	secret, err := SecretFile(u.ExpandPath(source, path))
 	if err != nil {
 		u.failFile(source, err)
 	}

@@ -59,7 +59,7 @@ func (u *URL) TLSSource(secure bool, secureScheme string, env TLSEnv) TLSSource 
 	roots, pairs := fixed[*x509.CertPool](nil), fixed[[]tls.Certificate](nil)
 	var err error
 	if ca, source := u.setting("ca", env.CA, env.CADir); ca != "" {
-		roots, err = reloading(func(paths []string) (*x509.CertPool, error) { return loadCAs(paths[0], withSystem) }, ca)
+		roots, err = reloading(func(paths []string) (*x509.CertPool, error) { return loadCAs(paths[0], withSystem) }, u.ExpandPath(source, ca))
 		if err != nil {
 			u.failFile(source, err)
 		}
@@ -68,7 +68,7 @@ func (u *URL) TLSSource(secure bool, secureScheme string, env TLSEnv) TLSSource 
 		pairs, err = reloading(func(paths []string) ([]tls.Certificate, error) {
 			pair, err := loadKeyPair(paths[0], paths[1])
 			return []tls.Certificate{pair}, err
-		}, cert, key)
+		}, u.ExpandPath(certSource, cert), u.ExpandPath(keySource, key))
 		if err != nil {
 			u.failFile(certSource+" or "+keySource, err)
 		}

@@ -4,6 +4,27 @@ package main
 // the validity that it reports.
 var daemonMutants = []mutant{
 	{
+		name: "daemon/data-dir-not-expanded",
+		file: "internal/daemon/datadir.go",
+		old:  "return filepath.Abs(dir)",
+		new:  "return filepath.Abs(written)",
+		pkg:  "./internal/daemon", test: "^TestRestartFindsItsDataOrRefuses$",
+	},
+	{
+		name: "daemon/literal-tilde-abandoned",
+		file: "internal/daemon/datadir.go",
+		old:  "dir != written && holdsNode(written)",
+		new:  "dir == written && holdsNode(written)",
+		pkg:  "./internal/daemon", test: "^TestRestartFindsItsDataOrRefuses$",
+	},
+	{
+		name: "daemon/moved-data-dir-accepted",
+		file: "internal/daemon/datadir.go",
+		old:  "earlier := c.location.earlier()",
+		new:  "var earlier []string",
+		pkg:  "./internal/daemon", test: "^TestRestartFindsItsDataOrRefuses$",
+	},
+	{
 		name: "daemon/prefix-matches-anywhere",
 		file: "internal/policy/policy.go",
 		old:  "strings.HasPrefix(key, prefix)",

@@ -13,6 +13,8 @@ import (
 
 	"github.com/spf13/pflag"
 	"go.yaml.in/yaml/v3"
+
+	"github.com/go-dlm/dlm/internal/setting/settingflag"
 )
 
 // Parse returns the root of the only document in data. An empty file is an empty
@@ -147,11 +149,12 @@ var expected = map[string]string{
 	"bool":     "true or false",
 	"int":      "a whole number",
 	"float64":  "a number",
-	"duration": "a duration with a unit, such as 30s or 5m",
+	"duration": "a duration with a unit, such as 30s, 5m or 1d",
 }
 
 // Set sets a flag. After an error the flag has its default value.
 func Set(flag *pflag.Flag, value string) error {
+	settingflag.AcceptDays(flag)
 	err := flag.Value.Set(value)
 	if want := expected[flag.Value.Type()]; err != nil && want != "" {
 		_ = flag.Value.Set(flag.DefValue) // a default always parses
