@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/go-dlm/dlm/internal/apiconv"
+	"github.com/go-dlm/dlm/tests/servers"
 )
 
 // host is a machine of a Raft cluster. Its data directory and addresses outlive
@@ -18,6 +19,7 @@ type host struct {
 
 	t                       *testing.T
 	name, dir, listen, peer string
+	disk                    *servers.Disk // set it before a start to slow syncs
 }
 
 func newHost(t *testing.T, name string) *host {
@@ -49,7 +51,7 @@ func peersFlag(hosts ...*host) string {
 // start runs `dlm serve`, and returns when it listens.
 func (h *host) start(args ...string) *host {
 	h.t.Helper()
-	h.node = serve(h.t, append([]string{"--name", h.name, "--data-dir", h.dir, "--listen", h.listen, "--peer-listen", h.peer}, args...)...)
+	h.node = serveOn(h.t, h.disk, append([]string{"--name", h.name, "--data-dir", h.dir, "--listen", h.listen, "--peer-listen", h.peer}, args...)...)
 	return h
 }
 

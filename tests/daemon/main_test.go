@@ -54,6 +54,12 @@ type process struct {
 
 func spawn(t *testing.T, env []string, program string, args ...string) *process {
 	t.Helper()
+	return spawnOn(t, nil, env, program, args...)
+}
+
+// spawnOn is spawn on a disk that can be slowed. It may be nil.
+func spawnOn(t *testing.T, disk *servers.Disk, env []string, program string, args ...string) *process {
+	t.Helper()
 	if _, err := exec.LookPath(program); err != nil {
 		servers.Missing(t, err.Error())
 	}
@@ -63,7 +69,7 @@ func spawn(t *testing.T, env []string, program string, args ...string) *process 
 	p.cmd.Stdout, p.cmd.Stderr = &p.stdout, &p.stderr
 	p.cmd.Cancel = func() error { return syscall.Kill(-p.cmd.Process.Pid, syscall.SIGKILL) }
 	p.cmd.WaitDelay = daemontest.Patience // output that is unread by then is lost
-	must(t, p.cmd.Start())
+	must(t, disk.Start(p.cmd))
 	go func() {
 		defer close(p.exited)
 		_ = p.cmd.Wait() // the exit code is in ProcessState
@@ -115,10 +121,15 @@ const stableLeader = "--heartbeat-timeout=3s"
 
 func serve(t *testing.T, args ...string) *node {
 	t.Helper()
+	return serveOn(t, nil, args...)
+}
+
+func serveOn(t *testing.T, disk *servers.Disk, args ...string) *node {
+	t.Helper()
 	if !slices.Contains(args, "--store") && !slices.Contains(args, "--peer-listen") {
 		args = append(args, servers.DLMSlowCommits)
 	}
-	p := spawn(t, nil, dlmPath, append([]string{"serve", "--listen", "127.0.0.1:0"}, args...)...)
+	p := spawnOn(t, disk, nil, dlmPath, append([]string{"serve", "--listen", "127.0.0.1:0"}, args...)...)
 	return &node{p, p.stderr.Await(t, `msg=serving addr=(\S+)`)}
 }
 

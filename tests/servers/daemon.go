@@ -44,6 +44,7 @@ type daemon struct {
 	what string // for messages
 	bin  string
 	who  *account
+	disk *Disk // or nil
 	dir  string
 	port int
 	// extraPorts are further reserved ports, such as those for peers.
@@ -156,7 +157,7 @@ func (d *daemon) spawn() (*process, error) {
 	if d.proc != nil && !d.proc.exited() {
 		return nil, errors.New("it was started at the same time by somebody else")
 	}
-	p, err := startProcess(d.tb, d.who, d.dir, d.bin, d.argv(), append([]int{d.port}, d.extraPorts...))
+	p, err := startProcess(d.tb, d.who, d.disk, d.dir, d.bin, d.argv(), append([]int{d.port}, d.extraPorts...))
 	if err == nil {
 		d.proc = p
 	}

@@ -24,6 +24,8 @@ type DLMConfig struct {
 	Args []string
 	// Partitions sends peer traffic through proxies, for [DLM.Isolate].
 	Partitions bool
+	// SlowDisks gives each node a [Disk], for [DLM.Disk].
+	SlowDisks bool
 }
 
 // DLMSlowCommits is an argument of "dlm serve" that lets a commit take 4s instead of
@@ -102,6 +104,9 @@ func StartDLMCluster(tb TB, n int, cfg DLMConfig) []*DLM {
 			}
 		}
 		d := all[i]
+		if cfg.SlowDisks {
+			d.disk = new(Disk)
+		}
 		args := append([]string{
 			"serve", "--name", "n" + strconv.Itoa(i), "--listen", d.Addr(), "--data-dir", d.DataDir(),
 			"--peer-listen", d.peerAddr(), "--peer-advertise", peers[i], "--peers", strings.Join(peers, ","),
@@ -119,6 +124,9 @@ func (d *DLM) checkReady(ctx context.Context) error {
 
 // DataDir returns the node's data directory.
 func (d *DLM) DataDir() string { return filepath.Join(d.dir, "data") }
+
+// Disk returns the node's disk, which needs [DLMConfig.SlowDisks].
+func (d *DLM) Disk() *Disk { return d.disk }
 
 // Start starts a dead node. Unlike Restart it does not wait until the node is
 // ready, which needs a majority.

@@ -11,7 +11,8 @@
 // primary with replicas and three sentinels, [StartCluster] a Redis Cluster.
 // [StartZooKeeper] starts a ZooKeeper server or an ensemble, [StartPostgres] a
 // PostgreSQL server, [StartMariaDB] a MariaDB server.
-// [StartProxy] puts a [Proxy] in front of any TCP server.
+// [StartProxy] puts a [Proxy] in front of any TCP server. A [Disk] delays the
+// syncs of any process.
 //
 // Servers listen on 127.0.0.1, on random ports that they keep over restarts, and
 // work in a temporary folder. The cleanup of the test kills them, waits for them

@@ -32,8 +32,8 @@ type process struct {
 // that is locked to its thread: where the kernel kills orphans, an orphan is a
 // child whose parent's thread ended.
 //
-// who is nil for the current user. ports are passed to tb if it is a [Launcher].
-func startProcess(tb TB, who *account, dir, bin string, args []string, ports []int) (*process, error) {
+// who is nil for the current user, and disk may be nil. ports are passed to tb if it is a [Launcher].
+func startProcess(tb TB, who *account, disk *Disk, dir, bin string, args []string, ports []int) (*process, error) {
 	p := &process{log: filepath.Join(dir, logName), done: make(chan struct{})}
 	f, err := os.OpenFile(p.log, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
@@ -52,7 +52,7 @@ func startProcess(tb TB, who *account, dir, bin string, args []string, ports []i
 			return nil, err
 		}
 	}
-	if err := p.cmd.Start(); err != nil {
+	if err := disk.Start(p.cmd); err != nil {
 		return nil, err
 	}
 	go func() {

@@ -354,7 +354,7 @@ func (r *Redis) spawn() (*process, error) {
 	if r.withBus {
 		ports = append(ports, r.bus)
 	}
-	p, err := startProcess(r.tb, nil, r.dir, r.bin, r.argv, ports)
+	p, err := startProcess(r.tb, nil, nil, r.dir, r.bin, r.argv, ports)
 	if err == nil {
 		r.proc = p
 	}
