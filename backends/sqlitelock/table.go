@@ -51,6 +51,10 @@ func (t *tx) Find(key, owner string) *lockrules.Record {
 		key, owner, t.now)
 }
 
+func (t *tx) Grants(key string, token int64) []*lockrules.Record {
+	return slices.Collect(t.records(selectGrants+"WHERE key = ?1 AND +expires > ?2 AND ?3 IN (0, token) ORDER BY +token", key, t.now, token))
+}
+
 // Holders names the grant that expires first. A missing count fails the transaction.
 func (t *tx) Holders(key string) (h lockrules.Holders) {
 	t.row("SELECT mode, permits, owner, token, expires FROM holds WHERE key = ? AND +expires > ? LIMIT 1",
@@ -76,7 +80,7 @@ func (t *tx) Position(r *lockrules.Record) (position int) {
 	return position
 }
 
-func (t *tx) HolderParties(r *lockrules.Record) iter.Seq[string] {
+func (t *tx) HolderParties(r *lockrules.Record, _ int64) iter.Seq[string] {
 	var party string
 	var parties []string
 	for range t.rows(`SELECT party FROM holds h WHERE key = ?1 AND +expires > ?2 AND (mode = 0 OR ?3 = 0)

@@ -42,8 +42,9 @@ func (p *waitPath) waits() (list []driver.DeadlockWait) {
 func findCycle(g WaitGraph, start *Record) []driver.DeadlockWait {
 	paths := []*waitPath{{ticket: start}}
 	visited := make(map[string]bool)
+	s := search{graph: g, start: start, scanned: make(map[conflict]bool)}
 	for i := 0; i < len(paths); i++ {
-		for party := range blockers(g, paths[i].ticket) {
+		for party := range s.blockers(paths[i].ticket) {
 			if party == start.Party {
 				return paths[i].waits()
 			}
@@ -62,19 +63,36 @@ func findCycle(g WaitGraph, start *Record) []driver.DeadlockWait {
 	return nil
 }
 
-// blockers yields the parties that a ticket waits for, as package driver defines them.
-func blockers(g WaitGraph, t *Record) iter.Seq[string] {
+// conflict stands for the grants of a key that conflict with a mode.
+type conflict struct {
+	key  string
+	mode driver.Mode
+}
+
+// search is the state of one findCycle.
+type search struct {
+	graph   WaitGraph
+	start   *Record
+	scanned map[conflict]bool // all of their parties have been visited
+}
+
+// blockers yields the parties that a ticket waits for, as package driver defines
+// them. It may omit those that cannot extend the search.
+func (s *search) blockers(t *Record) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		if t.Limit > 1 {
 			return
 		}
-		for party := range g.HolderParties(t) {
-			if party != t.Party && !yield(party) {
-				return
+		if c := (conflict{t.Key, t.Mode}); !s.scanned[c] {
+			s.scanned[c] = t != s.start // its scan skips the party that ends the search
+			for party := range s.graph.HolderParties(t, s.start.ID) {
+				if party != t.Party && !yield(party) {
+					return
+				}
 			}
 		}
 		if t.Mode == driver.Shared {
-			if party := g.WriterAhead(t); party != "" {
+			if party := s.graph.WriterAhead(t); party != "" {
 				yield(party)
 			}
 		}

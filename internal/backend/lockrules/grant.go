@@ -41,13 +41,11 @@ func (s *Step) Downgrade(lease driver.Lease) error {
 
 // ForceRelease implements [driver.Forcer].
 func (s *Step) ForceRelease(key string, token int64) (removed []driver.HolderInfo) {
-	for _, r := range s.Table.Records(key) {
-		if r.Status == Granted && (token == 0 || r.ID == token) {
-			s.Table.Delete(r)
-			removed = append(removed, r.holderInfo(s.Now))
-			lost := &driver.LostError{Key: key, Token: r.ID, Reason: driver.ReasonGone}
-			s.notify(r, driver.Event{Kind: driver.EventLost, Err: lost})
-		}
+	for _, r := range s.Table.Grants(key, token) {
+		s.Table.Delete(r)
+		removed = append(removed, r.holderInfo(s.Now))
+		lost := &driver.LostError{Key: key, Token: r.ID, Reason: driver.ReasonGone}
+		s.notify(r, driver.Event{Kind: driver.EventLost, Err: lost})
 	}
 	s.Serve(key)
 	return removed

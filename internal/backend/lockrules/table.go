@@ -72,6 +72,8 @@ type Table interface {
 	Find(key, owner string) *Record
 	// Records returns a key's grants and then its live tickets, each by rising ID.
 	Records(key string) []*Record
+	// Grants returns a key's grant with this token, or for 0 all by rising token.
+	Grants(key string, token int64) []*Record
 	// Holders summarizes a key's grants.
 	Holders(key string) Holders
 	// Head returns the first live ticket whose ID is not skip, or nil.
@@ -99,8 +101,9 @@ type Table interface {
 // WaitGraph is the part of a [Table] that the deadlock search reads.
 type WaitGraph interface {
 	// HolderParties yields the parties of the grants that conflict with a ticket's
-	// mode, by rising token. It may omit parties that have no ticket.
-	HolderParties(t *Record) iter.Seq[string]
+	// mode, by rising token. It may omit repetitions, and parties that have no live
+	// ticket with an ID up to the given one.
+	HolderParties(t *Record, upTo int64) iter.Seq[string]
 	// WriterAhead returns the party of the last live exclusive ticket before t,
 	// or "". It skips tickets that have t's party or none.
 	WriterAhead(t *Record) string

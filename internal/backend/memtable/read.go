@@ -2,7 +2,6 @@ package memtable
 
 import (
 	"cmp"
-	"iter"
 	"slices"
 	"strings"
 	"time"
@@ -32,6 +31,7 @@ func (t *Table) Copy() []lockrules.Record {
 	records := make([]record, 0, t.timers.size)
 	for r := range t.timers.all() {
 		records = append(records, *r)
+		records[len(records)-1].Limit = t.limitOf(r)
 	}
 	return records
 }
@@ -42,20 +42,37 @@ func (t *Table) List(prefix, after string, limit int, now time.Duration) (list [
 		if len(list) >= limit || !strings.HasPrefix(key, prefix) {
 			break
 		}
-		if records := t.Records(key); len(records) > 0 {
-			list = append(list, lockrules.Describe(key, records, now))
-		}
+		list = append(list, lockrules.Describe(key, t.Records(key), now))
 	}
 	return list
 }
 
 // Find implements [lockrules.Table].
-func (t *Table) Find(key, owner string) *lockrules.Record { return t.owners[ownerKey{key, owner}] }
+func (t *Table) Find(key, owner string) *lockrules.Record {
+	return t.current(t.owners[ownerKey{key, owner}])
+}
 
-// Records implements [lockrules.Table].
+// Records implements [lockrules.Table]. The result is only for reading.
 func (t *Table) Records(key string) []*lockrules.Record {
 	k := t.key(key)
-	return slices.AppendSeq(slices.Collect(k.holders.all()), k.queue.all())
+	records := slices.AppendSeq(slices.Collect(k.holders.all()), k.queue.all())
+	for i, r := range records {
+		if r.Limit != k.limit {
+			records[i] = t.current(new(*r))
+		}
+	}
+	return records
+}
+
+// Grants implements [lockrules.Table].
+func (t *Table) Grants(key string, token int64) (list []*lockrules.Record) {
+	for r := range t.key(key).holders.from(&record{ID: token}) {
+		if token != 0 && r.ID != token {
+			break
+		}
+		list = append(list, t.current(r))
+	}
+	return list
 }
 
 // Holders implements [lockrules.Table]. It names the oldest grant.
@@ -66,7 +83,7 @@ func (t *Table) Holders(key string) lockrules.Holders {
 	}
 	oldest := k.holders.first()
 	return lockrules.Holders{
-		Mode: oldest.Mode, Limit: oldest.Limit, Permits: k.holders.size,
+		Mode: oldest.Mode, Limit: k.limit, Permits: k.holders.size,
 		Owner: oldest.Owner, Token: oldest.ID, NextExpiry: k.expiries.first().Expires,
 	}
 }
@@ -75,7 +92,7 @@ func (t *Table) Holders(key string) lockrules.Holders {
 func (t *Table) Head(key string, skip int64) *lockrules.Record {
 	for r := range t.key(key).queue.all() {
 		if r.ID != skip {
-			return r
+			return t.current(r)
 		}
 	}
 	return nil
@@ -83,42 +100,3 @@ func (t *Table) Head(key string, skip int64) *lockrules.Record {
 
 // Position implements [lockrules.Table].
 func (t *Table) Position(ticket *lockrules.Record) int { return t.key(ticket.Key).queue.rank(ticket) }
-
-// HolderParties implements [lockrules.WaitGraph].
-func (t *Table) HolderParties(ticket *lockrules.Record) iter.Seq[string] {
-	return func(yield func(string) bool) {
-		for h := range t.key(ticket.Key).holders.all() {
-			if h.Mode == driver.Shared && ticket.Mode == driver.Shared {
-				return
-			}
-			if t.parties[h.Party] != nil && !yield(h.Party) {
-				return
-			}
-		}
-	}
-}
-
-// WriterAhead implements [lockrules.WaitGraph].
-func (t *Table) WriterAhead(ticket *lockrules.Record) string {
-	for w := range t.key(ticket.Key).writers.from(ticket) {
-		if w.Party != ticket.Party {
-			return w.Party
-		}
-	}
-	return ""
-}
-
-// PartyTickets implements [lockrules.WaitGraph].
-func (t *Table) PartyTickets(party string, below int64) (list []*lockrules.Record) {
-	tickets := t.parties[party]
-	if tickets == nil {
-		return nil
-	}
-	for r := range tickets.all() {
-		if r.ID >= below || len(list) == lockrules.MaxSearch {
-			break
-		}
-		list = append(list, r)
-	}
-	return list
-}

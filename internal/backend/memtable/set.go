@@ -12,6 +12,9 @@ const (
 	maxChunk = 256
 )
 
+// countVisit is set by tests, which count the elements that iterations visit.
+var countVisit func()
+
 // order is a total order. Its zero value must be usable.
 type order[T any] interface{ compare(a, b T) int }
 
@@ -67,6 +70,29 @@ func (s *set[T, O]) rebalance(c int) {
 // first returns the lowest element of a set that is not empty.
 func (s *set[T, O]) first() T { return s.chunks[0][0] }
 
+// before returns the highest element below v, or the zero value.
+func (s *set[T, O]) before(v T) (previous T) {
+	switch c, i, _ := s.locate(v); {
+	case i > 0:
+		return s.chunks[c][i-1]
+	case c > 0:
+		return s.chunks[c-1][len(s.chunks[c-1])-1]
+	}
+	return previous
+}
+
+// after returns the lowest element above v, or the zero value.
+func (s *set[T, O]) after(v T) (next T) {
+	c, i, found := s.locate(v)
+	if found {
+		i++
+	}
+	for element := range s.ascend(c, i) {
+		return element
+	}
+	return next
+}
+
 // rank counts the elements up to and including v.
 func (s *set[T, O]) rank(v T) int {
 	c, n, found := s.locate(v)
@@ -93,6 +119,9 @@ func (s *set[T, O]) ascend(c, i int) iter.Seq[T] {
 		offset := i
 		for _, chunk := range s.chunks[c:] {
 			for _, v := range chunk[offset:] {
+				if countVisit != nil {
+					countVisit()
+				}
 				if !yield(v) {
 					return
 				}

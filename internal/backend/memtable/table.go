@@ -1,10 +1,10 @@
 // Package memtable is the in-memory [lockrules.Table] of memlock and raftlock. It
-// reads no clock, and no result depends on the order of a map.
+// reads no clock, and no result depends on the order of a map. No call scans the
+// records of a key or a party, unless it returns them.
 package memtable
 
 import (
 	"cmp"
-	"slices"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
@@ -14,16 +14,19 @@ import (
 type record = lockrules.Record
 
 // Table holds records and their indexes. Call Expire whenever time has passed.
-// Methods that only read may run concurrently.
+// Size, Copy, List and Records may run concurrently.
 type Table struct {
 	LastToken, LastTicket int64
 
 	owners   map[ownerKey]*record
 	keys     map[string]*keyIndex
-	keyOrder set[string, byName]
+	keyOrder set[string, byName] // keys that have a grant or a live ticket
 	timers   set[*record, byDue]
-	parties  map[string]*set[*record, byID] // live tickets
 	grants   int
+
+	parties map[string]*set[*record, byID]           // live tickets
+	readers map[ownerKey]*reader                     // by key and party
+	reading map[string]*set[*reader, byFallingBound] // by party
 }
 
 var _ lockrules.Table = (*Table)(nil)
@@ -33,10 +36,14 @@ type ownerKey struct{ key, owner string }
 // keyIndex holds the records of one key.
 type keyIndex struct {
 	holders  set[*record, byID]
-	expiries set[*record, byDue]       // the holders again
-	queue    set[*record, byID]        // live tickets
-	writers  set[*record, byFallingID] // live exclusive tickets that have a party
+	expiries set[*record, byDue] // the holders again
+	queue    set[*record, byID]  // live tickets
 	lapsed   set[*record, byID]
+	parties  *partyIndex // nil until a record needs it
+	// limit is that of all grants and live tickets. After ChangeLimit, their
+	// records are corrected when they are read.
+	limit  int
+	listed bool // in Table.keyOrder
 }
 
 type (
@@ -71,6 +78,8 @@ func New() *Table {
 		owners:  make(map[ownerKey]*record),
 		keys:    make(map[string]*keyIndex),
 		parties: make(map[string]*set[*record, byID]),
+		readers: make(map[ownerKey]*reader),
+		reading: make(map[string]*set[*reader, byFallingBound]),
 	}
 }
 
@@ -78,7 +87,7 @@ func New() *Table {
 func (t *Table) Expire(now time.Duration) {
 	for t.timers.size > 0 && due(t.timers.first()) <= now {
 		if r := t.timers.first(); r.Status == lockrules.Waiting {
-			lapsed := *r
+			lapsed := *t.current(r)
 			lapsed.Status = lockrules.Lapsed
 			t.Update(r, lapsed)
 		} else {
@@ -105,10 +114,10 @@ func (t *Table) Insert(r *lockrules.Record) {
 	if k == nil {
 		k = new(keyIndex)
 		t.keys[r.Key] = k
-		t.keyOrder.put(r.Key, true)
 	}
 	t.owners[ownerKey{r.Key, r.Owner}] = r
 	t.index(k, r, true)
+	t.updateListing(k, r.Key)
 }
 
 // Delete implements [lockrules.Table].
@@ -118,8 +127,8 @@ func (t *Table) Delete(r *lockrules.Record) {
 	delete(t.owners, ownerKey{r.Key, r.Owner})
 	if k.holders.size+k.queue.size+k.lapsed.size == 0 {
 		delete(t.keys, r.Key)
-		t.keyOrder.put(r.Key, false)
 	}
+	t.updateListing(k, r.Key)
 }
 
 // Update implements [lockrules.Table].
@@ -128,6 +137,14 @@ func (t *Table) Update(r *lockrules.Record, to lockrules.Record) {
 	t.index(k, r, false)
 	*r = to
 	t.index(k, r, true)
+	t.updateListing(k, r.Key)
+}
+
+func (t *Table) updateListing(k *keyIndex, key string) {
+	if live := k.holders.size+k.queue.size > 0; live != k.listed {
+		k.listed = live
+		t.keyOrder.put(key, live)
+	}
 }
 
 // Renew implements [lockrules.Table].
@@ -136,50 +153,66 @@ func (t *Table) Renew(lease driver.Lease, expires time.Duration) bool {
 	if !r.HasToken(lease.Token) {
 		return false
 	}
-	renewed := *r
-	renewed.TTL, renewed.Expires = lease.TTL, max(r.Expires, expires)
-	t.Update(r, renewed)
+	k := t.keys[r.Key]
+	t.timers.put(r, false)
+	k.expiries.put(r, false)
+	r.TTL, r.Expires = lease.TTL, max(r.Expires, expires)
+	t.timers.put(r, true)
+	k.expiries.put(r, true)
 	return true
 }
 
-// ChangeLimit implements [lockrules.Table].
+// ChangeLimit implements [lockrules.Table]. It visits the lapsed tickets, whose
+// limits can differ.
 func (t *Table) ChangeLimit(key string, from, to int) {
-	for _, r := range slices.AppendSeq(t.Records(key), t.key(key).lapsed.all()) {
+	k := t.key(key)
+	if k.limit == from {
+		k.limit = to
+	}
+	for r := range k.lapsed.all() {
 		if r.Limit == from {
 			r.Limit = to
 		}
 	}
 }
 
+// limitOf returns a record's limit. A limit of 1 never changes.
+func (t *Table) limitOf(r *record) int {
+	if r.Limit == 1 || r.Status == lockrules.Lapsed {
+		return r.Limit
+	}
+	return t.keys[r.Key].limit
+}
+
+// current corrects the limit of r, which may be nil, and returns r.
+func (t *Table) current(r *record) *record {
+	if r != nil {
+		r.Limit = t.limitOf(r)
+	}
+	return r
+}
+
 // index adds r to the sets that it belongs in, or removes it from them.
 func (t *Table) index(k *keyIndex, r *record, member bool) {
 	t.timers.put(r, member)
+	if member && r.Status != lockrules.Lapsed {
+		k.limit = r.Limit
+	}
 	switch r.Status {
 	case lockrules.Granted:
 		before := k.holders.size
 		k.holders.put(r, member)
 		k.expiries.put(r, member)
 		t.grants += k.holders.size - before
+		if r.Party != "" && r.Mode == driver.Shared {
+			t.indexReader(k, r, member)
+		}
 	case lockrules.Lapsed:
 		k.lapsed.put(r, member)
 	case lockrules.Waiting:
 		k.queue.put(r, member)
 		if r.Party != "" {
-			t.indexParty(k, r, member)
+			t.indexTicket(k, r, member)
 		}
-	}
-}
-
-func (t *Table) indexParty(k *keyIndex, r *record, member bool) {
-	if r.Mode == driver.Exclusive {
-		k.writers.put(r, member)
-	}
-	tickets := t.parties[r.Party]
-	if tickets == nil {
-		tickets = new(set[*record, byID])
-		t.parties[r.Party] = tickets
-	}
-	if tickets.put(r, member); tickets.size == 0 {
-		delete(t.parties, r.Party)
 	}
 }
