@@ -21,7 +21,7 @@ func (b *Backend) Check(ctx context.Context) ([]driver.Finding, error) {
 		return nil, err
 	}
 	n := b.node
-	findings := []driver.Finding{n.checkLeader(ctx)}
+	findings := append(n.checkPeerList(ctx), n.checkLeader(ctx))
 	members := n.probeAll(ctx, n.members())
 	findings = append(findings, checkQuorum(members))
 	for _, m := range members {

@@ -2,6 +2,7 @@ package raftlock
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -126,6 +127,7 @@ type testCluster struct {
 	policy    compaction
 	disks     [5]*memDisk
 	nodes     [5]atomic.Pointer[Node]
+	movedTo   [5]string // replaces addrOf
 }
 
 func addrOf(i int) string { return fmt.Sprint("127.0.0.1:", i+1) }
@@ -178,7 +180,7 @@ func withCluster(t *testing.T, test func(*testing.T, *testCluster), configure ..
 
 func (c *testCluster) tryStart(i int, configure ...func(*Config)) (*Node, error) {
 	cfg := Config{
-		Dir: "memory", Name: fmt.Sprint("n", i), Listener: c.listen(addrOf(i)),
+		Dir: "memory", Name: fmt.Sprint("n", i), Listener: c.listen(cmp.Or(c.movedTo[i], addrOf(i))),
 		Dial: func(ctx context.Context, to string) (net.Conn, error) { return c.dial(ctx, addrOf(i), to) },
 	}
 	for peer := range c.size {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"strings"
 	"sync"
 	"time"
 
@@ -31,11 +32,14 @@ const (
 type controlRequest struct {
 	Action action `json:"action"`
 	Member string `json:"member,omitempty"` // a peer address for actionAdd
+	// Sender describes a probing node that has found another cluster.
+	Sender *nodeInfo `json:"sender,omitempty"`
 }
 
 type controlResponse struct {
 	Node      nodeInfo          `json:"node"` // the probed or added node
 	NotLeader bool              `json:"not_leader,omitempty"`
+	NameTaken bool              `json:"name_taken,omitempty"`
 	Err       *link.RemoteError `json:"error,omitempty"`
 }
 
@@ -50,14 +54,27 @@ type nodeInfo struct {
 	Limits     state.Limits `json:"limits"`
 	Applied    uint64       `json:"applied"`
 	LastIndex  uint64       `json:"last_index"`
+
+	// Older releases omit the rest.
+	Instance string        `json:"instance,omitempty"` // random for each start
+	Uptime   time.Duration `json:"uptime,omitempty"`
+	Members  []endpoint    `json:"members,omitempty"` // with the addresses that this node dials
+	Alone    bool          `json:"alone,omitempty"`   // it is the only voter
+	Copy     bool          `json:"copy,omitempty"`    // see detectCopy
+	Remains  *remains      `json:"remains,omitempty"` // only between clusters
 }
 
 func (n *Node) info() nodeInfo {
 	leader, _ := n.leader()
+	var members []endpoint
+	for _, m := range n.members() {
+		members = append(members, n.book.locate(m.endpoint))
+	}
 	return nodeInfo{
-		Self: n.self, Leader: leader, ClusterID: n.currentCluster().ID,
+		Self: n.self, Leader: n.book.locate(leader), ClusterID: n.currentCluster().ID,
 		Standalone: n.cfg.standalone(), Peers: n.cfg.Peers, Restore: *n.cfg.Restore, Limits: n.cfg.limits(),
 		Applied: n.fsm.stats().Index, LastIndex: n.raft.LastIndex(),
+		Instance: n.instance, Uptime: time.Since(n.startedAt), Members: members, Alone: n.alone(), Copy: n.isCopy.Load(),
 	}
 }
 
@@ -85,6 +102,8 @@ func (n *Node) control(ctx context.Context, to endpoint, req controlRequest) (no
 		err = &driver.UnreachableError{Err: fmt.Errorf("raftlock: no response from peer %s: %w", to.Addr, cmp.Or(ctx.Err(), err))}
 	case resp.NotLeader:
 		err = errNotLeader
+	case resp.NameTaken && resp.Err != nil:
+		err = fmt.Errorf("%w%s", errNameTaken, strings.TrimPrefix(resp.Err.Text, errNameTaken.Error()))
 	case resp.Err != nil:
 		err = resp.Err
 	}
@@ -110,12 +129,17 @@ func (n *Node) controlLeader(ctx context.Context, req controlRequest) (nodeInfo,
 }
 
 func (n *Node) probe(ctx context.Context, node endpoint) (nodeInfo, error) {
+	return n.ask(ctx, node, controlRequest{Action: actionProbe})
+}
+
+// ask sends a probe request.
+func (n *Node) ask(ctx context.Context, node endpoint, req controlRequest) (nodeInfo, error) {
 	if node == n.self {
 		return n.info(), nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.probeTimeout())
 	defer cancel()
-	return n.control(ctx, node, controlRequest{Action: actionProbe})
+	return n.control(ctx, node, req)
 }
 
 // probed is a node and its response to a probe.
@@ -126,11 +150,15 @@ type probed struct {
 }
 
 func (n *Node) probeAll(ctx context.Context, nodes []member) []probed {
+	return n.askAll(ctx, nodes, controlRequest{Action: actionProbe})
+}
+
+func (n *Node) askAll(ctx context.Context, nodes []member, req controlRequest) []probed {
 	results := make([]probed, len(nodes))
 	var probes sync.WaitGroup
 	for i, m := range nodes {
 		probes.Go(func() {
-			info, err := n.probe(ctx, m.endpoint)
+			info, err := n.ask(ctx, m.endpoint, req)
 			results[i] = probed{m, info, err}
 		})
 	}
@@ -151,14 +179,14 @@ func (n *Node) serveControl(conn net.Conn) {
 	if errors.Is(err, errNotLeader) || errors.Is(err, raft.ErrNotLeader) || errors.Is(err, raft.ErrLeadershipTransferInProgress) {
 		resp.NotLeader = true
 	} else if err != nil {
-		resp.Err = link.NewRemoteError(err)
+		resp.Err, resp.NameTaken = link.NewRemoteError(err), errors.Is(err, errNameTaken)
 	}
 	_ = peer.Send(conn, resp) // the caller reports a missing response
 }
 
 func (n *Node) execute(ctx context.Context, req controlRequest) (nodeInfo, error) {
 	if req.Action == actionProbe {
-		return n.info(), nil
+		return n.answerProbe(req.Sender), nil
 	}
 	select {
 	case n.controlTurn <- struct{}{}:
@@ -173,7 +201,7 @@ func (n *Node) execute(ctx context.Context, req controlRequest) (nodeInfo, error
 	case actionAdd:
 		return n.addNonvoter(ctx, req.Member)
 	case actionPromote:
-		return nodeInfo{}, n.promote(req.Member)
+		return nodeInfo{}, n.promote(ctx, req.Member)
 	case actionRemove:
 		return nodeInfo{}, n.remove(ctx, req.Member)
 	case actionTransfer:

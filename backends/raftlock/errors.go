@@ -14,6 +14,11 @@ var (
 	// [*driver.UnreachableError].
 	ErrNoLeader = errors.New("raftlock: no leader")
 
+	// ErrSplitCluster reports that the node grants nothing, because another cluster
+	// may grant the same keys. Its message says what to do. A refused call also
+	// matches [driver.ErrNotApplied].
+	ErrSplitCluster = errors.New("raftlock: the peers do not form one cluster")
+
 	// ErrCapacity refuses a request that would exceed [Config.MaxLocks] or
 	// [Config.MaxWaiters]. It matches [driver.ErrNotApplied].
 	ErrCapacity = state.ErrCapacity

@@ -81,7 +81,7 @@ func (n *Node) forward(ctx context.Context, req link.Request) (*link.Response, e
 	}
 	deadline := time.Now().Add(n.cfg.electionWait())
 	for inDoubt := false; ; {
-		client, err := n.awaitUplink(ctx, deadline)
+		client, err := n.awaitUplinkFor(ctx, deadline, req.Ops...)
 		if err != nil {
 			return nil, classify(err, inDoubt)
 		}

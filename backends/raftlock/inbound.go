@@ -17,6 +17,10 @@ func (n *Node) filterInbound() {
 			switch req := rpc.Command.(type) {
 			case *raft.AppendEntriesRequest:
 				skipCommitted(req, n.raft.AppliedIndex())
+			case *raft.RequestPreVoteRequest:
+				n.vouchFor(&req.RPCHeader, req.LastLogTerm, req.LastLogIndex)
+			case *raft.RequestVoteRequest:
+				n.vouchFor(&req.RPCHeader, req.LastLogTerm, req.LastLogIndex)
 			case *raft.InstallSnapshotRequest:
 				if n.hasEntriesOf(req) {
 					go acknowledgeSnapshot(rpc, req, n.raft.CurrentTerm()) // ends with its connection
@@ -32,6 +36,29 @@ func (n *Node) passToLibrary(rpc raft.RPC) {
 	select {
 	case n.transport.filtered <- rpc:
 	case <-n.ctx.Done():
+	}
+}
+
+// vouchFor lets a candidate pass the library's check that it is a voter in this
+// node's membership, which may be stale. Raft has no such check, and with it a
+// majority can fail to elect anybody. The library uses the header's ID only for
+// that check, and records a vote under the header's address.
+//
+// A candidate whose log is behind stays subject to the check. A removed node that
+// still campaigns lacks the entry that removed it, so it cannot raise the term.
+func (n *Node) vouchFor(candidate *raft.RPCHeader, lastTerm, lastIndex uint64) {
+	if m, _ := n.member(string(candidate.ID)); m.voter {
+		return
+	}
+	var last raft.Log
+	if n.store.Log.GetLog(n.raft.LastIndex(), &last) != nil { // a snapshot has replaced it
+		if snapshots, _ := n.store.Snapshots.List(); len(snapshots) > 0 {
+			last = raft.Log{Term: snapshots[0].Term, Index: snapshots[0].Index}
+		}
+	}
+	behind := lastTerm < last.Term || lastTerm == last.Term && lastIndex < last.Index
+	if voters := n.votersExcept(""); !behind && len(voters) > 0 {
+		candidate.ID = []byte(voters[0].ID)
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -75,6 +76,8 @@ func (n *Node) advanceMembership() error {
 	members := n.members()
 	self, isMember := n.member(n.self.ID)
 	switch {
+	case n.isCopy.Load():
+		return nil
 	case len(members) == 0:
 		return n.createOrJoin(ctx)
 	case !isMember: // removed, or still replaying older entries
@@ -100,15 +103,23 @@ func (n *Node) createOrJoin(ctx context.Context) error {
 	if n.cfg.AwaitAdd {
 		return errors.New("it has not been added yet")
 	}
-	var others []member
-	for _, addr := range n.cfg.Peers {
-		if addr != n.self.Addr {
-			others = append(others, member{endpoint: endpoint{Addr: addr}})
-		}
+	if r, _ := n.refusal.load(); r != nil {
+		return nil // a standalone node that may have been a member
+	}
+	others := atAddresses(slices.DeleteFunc(slices.Clone(n.cfg.Peers), func(addr string) bool { return addr == n.self.Addr }))
+	if len(others) > 0 && time.Since(n.startedAt) < 2*n.cfg.pollInterval() {
+		return nil // a leader that misses a member at this address dials it by then
 	}
 	peers := n.probeAll(ctx, others)
+	cluster, err := n.chooseCluster(peers)
+	if err != nil {
+		return err
+	}
+	if r := n.checkClaims(cluster); r != nil {
+		return r
+	}
 	if slices.ContainsFunc(peers, func(p probed) bool { return p.info.ClusterID != "" }) {
-		return n.requestAdd(ctx, peers)
+		return n.requestAdd(ctx, slices.DeleteFunc(peers, func(p probed) bool { return p.info.ClusterID != cluster }))
 	}
 	founders := []nodeInfo{n.info()}
 	for _, p := range peers {
@@ -121,6 +132,32 @@ func (n *Node) createOrJoin(ctx context.Context) error {
 		return nil // the first in the sorted list creates the cluster
 	}
 	return n.createCluster(founders)
+}
+
+// chooseCluster returns the cluster to join, or "" if all peers are new. A working
+// cluster takes precedence over nodes that run alone or have lost their majority.
+func (n *Node) chooseCluster(peers []probed) (string, error) {
+	if own := n.currentCluster().ID; own != "" {
+		return own, nil
+	}
+	peers = slices.DeleteFunc(slices.Clone(peers), func(p probed) bool { return p.info.ClusterID == "" })
+	working := slices.DeleteFunc(slices.Clone(peers), func(p probed) bool { return !inWorkingCluster(p.info, peers) })
+	if len(working) > 0 {
+		peers = working
+	}
+	if len(peers) == 0 {
+		return "", nil
+	}
+	for _, p := range peers {
+		if first := peers[0]; p.info.ClusterID != first.info.ClusterID {
+			return "", &refusal{
+				kind: ErrSplitCluster, cause: "it cannot join, because its listed peers belong to different clusters",
+				detail: fmt.Sprintf("Peer %s is in cluster %s, and %s in %s.", first.Addr, first.info.ClusterID, p.Addr, p.info.ClusterID),
+				fix:    mergeAdvice,
+			}
+		}
+	}
+	return peers[0].info.ClusterID, nil
 }
 
 func (n *Node) checkFounder(p probed) error {
@@ -163,12 +200,21 @@ func (n *Node) createCluster(founders []nodeInfo) error {
 func (n *Node) requestAdd(ctx context.Context, peers []probed) error {
 	err := errors.New("no peer knows a leader")
 	for _, p := range peers {
-		if p.info.Leader.ID == "" {
+		leader := p.info.Leader
+		if leader.ID == "" {
 			continue
 		}
-		if _, err = n.control(ctx, p.info.Leader, controlRequest{Action: actionAdd, Member: n.self.Addr}); err == nil {
+		if leader.ID == p.info.Self.ID {
+			leader.Addr = p.Addr
+		}
+		var added nodeInfo
+		added, err = n.control(ctx, leader, controlRequest{Action: actionAdd, Member: n.self.Addr})
+		if err == nil && added.Self.ID != n.self.ID {
+			return fmt.Errorf("its advertised address %s leads to node %s", n.self.Addr, added.Self.Name)
+		}
+		if err == nil || errors.Is(err, errNameTaken) {
 			break
 		}
 	}
-	return err
+	return explainNameTaken(err)
 }

@@ -49,8 +49,8 @@ func (n *Node) resolve(ref string) (member, error) {
 }
 
 // AddMember adds the running node at a peer address, which was started with
-// [Config.AwaitAdd]. It returns once that node has caught up and votes. A member
-// that had the same address is replaced.
+// [Config.AwaitAdd]. It returns once that node has caught up and votes. It replaces
+// a member with the same name or, failing that, address, unless that member runs.
 func (n *Node) AddMember(ctx context.Context, addr string) (Member, error) {
 	if !isDialable(addr) {
 		return Member{}, fmt.Errorf("%w: peer address %.255q is not a host:port", driver.ErrInvalid, addr)
@@ -109,23 +109,42 @@ func (n *Node) addNonvoter(ctx context.Context, addr string) (nodeInfo, error) {
 		return info, fmt.Errorf("raftlock: the leader cannot add %s: %w", addr, err)
 	}
 	node := info.Self
-	if known, _ := n.member(node.ID); known.endpoint == node {
+	known, isMember := n.member(node.ID)
+	if known.endpoint == node && !n.isForeign(info) {
 		return info, nil
 	}
 	if err := n.checkCandidate(ctx, info); err != nil {
 		return info, err
 	}
-	for _, old := range n.members() {
-		if old.Addr == node.Addr && old.ID != node.ID {
-			if err := n.remove(ctx, old.ID); err != nil {
-				return info, err
-			}
+	event := "member updated"
+	if !isMember {
+		event = "member added"
+		if err := n.makeRoom(ctx, node); err != nil {
+			return info, err
 		}
 	}
-	return info, n.awaitChange("member added", node, n.raft.AddNonvoter(node.raftID(), node.raftAddr(), 0, 0))
+	return info, n.awaitChange(event, node, n.raft.AddNonvoter(node.raftID(), node.raftAddr(), 0, 0))
+}
+
+// makeRoom prepares the cluster for a new node.
+func (n *Node) makeRoom(ctx context.Context, node endpoint) error {
+	if err := n.checkGrowth(ctx); err != nil {
+		return err
+	}
+	old, err := n.predecessor(ctx, node)
+	if err == nil && old.ID != "" {
+		err = n.remove(ctx, old.ID)
+	}
+	if err != nil {
+		return err
+	}
+	return n.absorbRemains(ctx)
 }
 
 func (n *Node) checkCandidate(ctx context.Context, candidate nodeInfo) error {
+	if n.isForeign(candidate) {
+		return fmt.Errorf("%w: node %s belongs to another cluster, %s", driver.ErrInvalid, candidate.Self.Name, candidate.ClusterID)
+	}
 	for _, info := range []nodeInfo{n.info(), candidate} {
 		if info.Standalone {
 			return fmt.Errorf("%w: node %s is standalone; restart it with the addresses of its peers", driver.ErrInvalid, info.Self.Name)
@@ -139,16 +158,19 @@ func (n *Node) checkCandidate(ctx context.Context, candidate nodeInfo) error {
 		}
 		return nil
 	}
-	if original, err := n.probe(ctx, known.endpoint); err == nil && original.Self != node {
+	if original, err := n.probe(ctx, known.endpoint); candidate.Copy || err == nil && original.Self != node {
 		return fmt.Errorf("%w: node %s runs on a copy of the data directory of %s", driver.ErrInvalid, node.Name, known.Name)
 	}
 	return nil
 }
 
 // promote makes a member a voter. This runs on the leader.
-func (n *Node) promote(ref string) error {
+func (n *Node) promote(ctx context.Context, ref string) error {
 	m, err := n.resolve(ref)
 	if err != nil || m.voter {
+		return err
+	}
+	if err := n.checkGrowth(ctx); err != nil {
 		return err
 	}
 	return n.awaitChange("member promoted to voter", m.endpoint, n.raft.AddVoter(m.raftID(), m.raftAddr(), 0, 0))
@@ -166,6 +188,11 @@ func (n *Node) remove(ctx context.Context, ref string) error {
 			driver.ErrInvalid, m.Name, reachable, voters)
 	}
 	if m.ID != n.self.ID {
+		if len(remaining) == 1 { // this node must not wait for the removed ones; see awaitPeers
+			if err := n.rememberPeers(); err != nil {
+				return err
+			}
+		}
 		return n.awaitChange("member removed", m.endpoint, n.raft.RemoveServer(m.raftID(), 0, 0))
 	}
 	if _, err := n.transfer(ctx, ""); err != nil {

@@ -45,6 +45,14 @@ type Node struct {
 	stalled      atomic.Bool            // the commit watchdog has fired
 	controlTurn  chan struct{}          // serializes membership changes and transfers
 
+	instance  string // tells this run from that of a copy with the same ID
+	startedAt time.Time
+	isCopy    atomic.Bool
+	book      *addressBook
+	refusal   *watched[*refusal] // nil while the node may grant locks
+	claims    claims
+	history   peerHistory
+
 	clusterMu sync.Mutex
 	cluster   storage.Cluster
 }
@@ -77,12 +85,14 @@ func startOn(cfg Config, store *storage.Store, policy compaction) (*Node, error)
 		leaderChange: newWatched[struct{}](ctx), joinErr: newWatched[error](ctx),
 		uplink: newWatched[*link.Client](ctx), session: newWatched[*link.Server](ctx),
 		controlTurn: make(chan struct{}, 1),
+		instance:    storage.NewID(), startedAt: time.Now(), book: newAddressBook(), refusal: newWatched[*refusal](ctx),
+		claims: claims{last: make(map[string]time.Time)},
 	}
 	n.fsm = newFSM(ctx, policy.threshold, n.haltOnStorage)
 	n.stream = newStreamLayer(n)
 	n.port = peer.NewPort(peer.Config{
 		ID: n.self.ID, Listener: cfg.Listener, Dial: cfg.Dial, TLS: cfg.TLS.config(), Timeout: cfg.probeTimeout(),
-		Route:   n.route,
+		Route: n.route, Misdirected: n.noteClaim,
 		Refused: func(err error) { n.libLog.Error("refused a peer connection", "error", err) },
 	})
 	if err := n.startRaft(policy); err != nil {
@@ -95,6 +105,10 @@ func startOn(cfg Config, store *storage.Store, policy compaction) (*Node, error)
 	if err := cfg.Restore.checkApplied(store.Identity.Cluster); err != nil {
 		n.halt(err)
 	}
+	if err := n.history.load(store.Log); err != nil {
+		n.haltOnStorage(err)
+	}
+	n.refusal.store(n.initialRefusal())
 	go n.run()
 	if err := n.Err(); err != nil {
 		<-n.done
@@ -143,6 +157,7 @@ func (n *Node) run() {
 	for _, task := range []func(){n.filterInbound, n.maintainMembership, n.maintainUplink, n.leadWhenElected, n.compactLog} {
 		tasks.Go(task)
 	}
+	tasks.Go(n.watchPeers)
 	tasks.Wait()
 	n.port.Close()
 	n.port.Wait()

@@ -19,6 +19,8 @@ type Stats struct {
 	Locks, Waiters int
 	// GrantsPaused is what remains of [Backup.GrantDelay].
 	GrantsPaused time.Duration
+	// Refusing says that the node grants nothing; [Status.Problem] says why.
+	Refusing bool
 }
 
 // Stats returns the node's view without using the network.
@@ -28,6 +30,7 @@ func (n *Node) Stats() Stats {
 	return Stats{
 		Leader: leader.ID == n.self.ID, HasLeader: known, Term: n.raft.CurrentTerm(), Applied: s.Index,
 		ClusterID: n.currentCluster().ID, Locks: s.Locks, Waiters: s.Waiters, GrantsPaused: s.Paused,
+		Refusing: n.currentRefusal() != nil,
 	}
 }
 
@@ -40,6 +43,8 @@ type Status struct {
 	Members                     []Member
 	Locks, Waiters              int
 	GrantsPaused                time.Duration
+	// Problem says why this node refuses to grant locks or cannot join, and what to do.
+	Problem string
 }
 
 // Member describes one node of the cluster.
@@ -71,7 +76,7 @@ func (n *Node) Status(ctx context.Context) (Status, error) {
 	leader, _ := n.leader()
 	status := Status{
 		ClusterID: stats.ClusterID, NodeID: n.self.ID, Term: stats.Term,
-		Locks: stats.Locks, Waiters: stats.Waiters, GrantsPaused: stats.GrantsPaused,
+		Locks: stats.Locks, Waiters: stats.Waiters, GrantsPaused: stats.GrantsPaused, Problem: n.problem(),
 	}
 	newest := newestApplied(members)
 	for _, p := range members {
@@ -95,10 +100,13 @@ func newestApplied(members []probed) (index uint64) {
 }
 
 // Ready returns nil if the cluster commits an entry, this node applies it, and
-// this node votes. In a rolling restart, the next node may then be stopped.
+// this node votes and grants. In a rolling restart, the next node may then be stopped.
 func (n *Node) Ready(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.controlTimeout())
 	defer cancel()
+	if r := n.awaitVerdict(ctx); r != nil && n.ctx.Err() == nil {
+		return r
+	}
 	if err := n.catchUp(ctx); err != nil {
 		return err
 	}

@@ -39,15 +39,34 @@ func parseEndpoint(addr raft.ServerAddress) endpoint {
 	return endpoint{ID: id, Name: name, Addr: hostPort}
 }
 
+var errCopy = errors.New("the node runs on a copy of a data directory")
+
+// dial connects to the node with an ID, wherever it is. Without an ID it connects
+// to the node at the address, of whichever cluster.
 func (n *Node) dial(ctx context.Context, to endpoint, service peer.Service) (net.Conn, error) {
-	return n.port.Dial(ctx, to.Addr, peer.Hello{Service: service, Cluster: n.currentCluster(), To: to.ID})
+	if n.isCopy.Load() {
+		return nil, errCopy
+	}
+	hello := peer.Hello{Service: service, Addr: n.self.Addr, To: to.ID}
+	if to.ID != "" {
+		hello.Cluster = n.currentCluster()
+	}
+	conn, err := n.port.Dial(ctx, n.book.locate(to).Addr, hello)
+	if err != nil && to.ID != "" {
+		n.book.refreshAfter(n.cfg.HeartbeatTimeout)
+	}
+	return conn, err
 }
 
 // route picks the handler of an incoming connection.
 func (n *Node) route(h peer.Hello) (peer.Handler, error) {
+	if n.isCopy.Load() && h.To != "" {
+		return nil, errCopy
+	}
 	if err := n.checkCluster(h); err != nil {
 		return nil, err
 	}
+	n.learnAddress(h)
 	switch h.Service {
 	case peer.Raft:
 		return n.stream.deliver, nil

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/go-dlm/dlm/backends/raftlock/internal/state"
 	"github.com/go-dlm/dlm/driver"
 )
 
@@ -18,7 +19,11 @@ func (b *Backend) Listen(ctx context.Context, manager string, handle func(driver
 	listening, stop := context.WithCancel(ctx)
 	defer stop()
 	defer context.AfterFunc(b.open, stop)()
-	client, err := b.node.awaitUplink(listening, time.Now().Add(b.node.cfg.electionWait()))
+	// Events carry grants, so a refusal prevents or ends the subscription.
+	b.node.awaitVerdict(listening)
+	_, unchanged := b.node.refusal.load()
+	defer context.AfterFunc(unchanged, stop)()
+	client, err := b.node.awaitUplinkFor(listening, time.Now().Add(b.node.cfg.electionWait()), state.Op{Kind: state.Acquire})
 	if err == nil {
 		err = fmt.Errorf("raftlock: %w", client.Listen(listening, manager, handle))
 	}

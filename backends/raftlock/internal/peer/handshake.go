@@ -39,6 +39,8 @@ type Hello struct {
 	Service Service         `json:"service"`
 	Cluster storage.Cluster `json:"cluster"`
 	From    string          `json:"from"`
+	// Addr is the sender's advertised address. Older releases omit it.
+	Addr string `json:"addr,omitempty"`
 	// To is the ID that the receiver must have. The Raft library does not check
 	// it, and would count a node that lost its disk as the member it once was.
 	// Only Control connections may leave it empty.
@@ -123,6 +125,9 @@ func (p *Port) route(h Hello) (Handler, error) {
 	case h.Version != protocolVersion:
 		return nil, fmt.Errorf("peer protocol versions %d and %d differ; upgrade the older node", h.Version, protocolVersion)
 	case h.To != p.cfg.ID && (h.To != "" || h.Service != Control):
+		if h.To != "" && p.cfg.Misdirected != nil {
+			p.cfg.Misdirected(h)
+		}
 		return nil, fmt.Errorf("this address belongs to another node, %s", p.cfg.ID)
 	}
 	return p.cfg.Route(h)

@@ -26,6 +26,8 @@ type Config struct {
 	Timeout  time.Duration // for dialling and the handshake
 	// Route accepts or refuses an authenticated connection.
 	Route func(Hello) (Handler, error)
+	// Misdirected, if not nil, is told about authenticated connections for another node.
+	Misdirected func(Hello)
 	// Refused is told about failed incoming connections.
 	Refused func(error)
 }
@@ -158,6 +160,15 @@ func (p *Port) closed() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.conns == nil
+}
+
+// Disconnect closes all connections. The port stays open for new ones.
+func (p *Port) Disconnect() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for c := range p.conns {
+		c.Close()
+	}
 }
 
 // Close closes the listener and all connections. Nothing is sent after it

@@ -1,0 +1,175 @@
+package raftlock
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/backends/raftlock/internal/state"
+	"github.com/go-dlm/dlm/backends/raftlock/internal/wire"
+)
+
+// A split ends when an operator empties the directories of all clusters but one.
+// This file makes the remaining cluster respect the tokens and leases of the others.
+
+// remains is what outlives a cluster whose data is discarded.
+type remains struct {
+	Token int64         `json:"token"` // the last one issued
+	Lease time.Duration `json:"lease"` // until the last one ends
+}
+
+// remains returns nil unless the node leads, because its state may be behind.
+func (n *Node) remains() *remains {
+	if server, _ := n.session.load(); server == nil {
+		return nil
+	}
+	n.fsm.mu.RLock()
+	defer n.fsm.mu.RUnlock()
+	token, lease := n.fsm.machine.Outstanding()
+	return &remains{token, lease}
+}
+
+func (n *Node) describeLeases() string {
+	switch r := n.remains(); {
+	case r == nil:
+		return "Only a leader reports leases."
+	case r.Lease > 0:
+		return fmt.Sprintf("This node has leases for another %v, and does not renew them.", (r.Lease + time.Second - 1).Truncate(time.Second))
+	}
+	return noLeases
+}
+
+// introduction is what a node in a conflict tells the peers that it probes.
+func (n *Node) introduction() *nodeInfo {
+	if r, _ := n.refusal.load(); r == nil || !r.conflict {
+		return nil
+	}
+	info := n.info()
+	info.Remains = n.remains()
+	return &info
+}
+
+// answerProbe exchanges remains with a node of another cluster.
+func (n *Node) answerProbe(sender *nodeInfo) nodeInfo {
+	info := n.info()
+	if sender != nil && n.isForeign(*sender) {
+		n.recordRemains(*sender)
+		if info.Alone {
+			info.Remains = n.remains()
+		}
+	}
+	return info
+}
+
+// historyKey is the key of the peerHistory, beside the term and the vote.
+var historyKey = []byte("PeerHistory")
+
+// peerHistory is what a node remembers about nodes outside its cluster.
+type peerHistory struct {
+	store raft.StableStore
+
+	mu sync.Mutex
+	peerRecords
+}
+
+type peerRecords struct {
+	// Former is the peer list from the time when the last other voter was removed.
+	Former []string `json:"former,omitempty"`
+	// Token is the highest one that another cluster has reported.
+	Token int64 `json:"token,omitempty"`
+	// Leases has the end of the last lease of other clusters, by peer address.
+	Leases map[string]time.Time `json:"leases,omitempty"`
+}
+
+func (h *peerHistory) load(store raft.StableStore) error {
+	h.store, h.Leases = store, make(map[string]time.Time)
+	data, err := store.Get(historyKey)
+	if err != nil && err.Error() != "not found" { // the library's convention
+		return err
+	}
+	if len(data) > 0 && json.Unmarshal(data, &h.peerRecords) != nil {
+		return fmt.Errorf("%w: the peer history is not JSON", wire.ErrDamaged)
+	}
+	return nil
+}
+
+func (h *peerHistory) wasPeer(addr string) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.Contains(h.Former, addr)
+}
+
+// updateHistory stores the history if change reports that it has changed it.
+func (n *Node) updateHistory(change func(*peerRecords) bool) error {
+	h := &n.history
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if !change(&h.peerRecords) {
+		return nil
+	}
+	maps.DeleteFunc(h.Leases, func(_ string, end time.Time) bool { return time.Until(end) <= 0 })
+	data, err := json.Marshal(h.peerRecords)
+	if err == nil {
+		err = h.store.Set(historyKey, data)
+	}
+	if err != nil {
+		n.haltOnStorage(err)
+	}
+	return err
+}
+
+func (n *Node) rememberPeers() error {
+	return n.updateHistory(func(h *peerRecords) bool {
+		h.Former = n.cfg.Peers
+		return true
+	})
+}
+
+func (n *Node) recordRemains(from nodeInfo) {
+	r := from.Remains
+	if r == nil || !n.isForeign(from) {
+		return
+	}
+	alone := n.alone()
+	_ = n.updateHistory(func(h *peerRecords) bool { // a failure halts the node
+		_, hadLeases := h.Leases[from.Self.Addr]
+		changed := r.Token > h.Token || alone && (hadLeases || r.Lease > 0)
+		h.Token = max(h.Token, r.Token)
+		if alone {
+			h.Leases[from.Self.Addr] = time.Now().Add(r.Lease)
+		}
+		return changed
+	})
+}
+
+// absorbRemains runs on the leader before it adds a node, which may have been in
+// another cluster. Tokens continue above those reported, and above the clock, which
+// covers clusters that nobody saw. A cluster of one has granted nothing during the
+// split, and now waits out the reported leases. A larger one never stopped granting.
+func (n *Node) absorbRemains(ctx context.Context) error {
+	var carried Backup
+	n.history.mu.Lock()
+	carried.TokenFloor = min(n.history.Token, state.MaxTokenFloor)
+	for _, end := range n.history.Leases {
+		carried.GrantDelay = max(carried.GrantDelay, min(time.Until(end), dlm.MaxTTL))
+	}
+	n.history.mu.Unlock()
+	if !n.alone() {
+		carried.GrantDelay = 0
+	}
+	if err := n.apply(ctx, carried.op(state.Restore)).Err; err != nil || carried.GrantDelay == 0 {
+		return err
+	}
+	n.cfg.Logger.Warn("grants are paused until the leases of a merged cluster have run out", "grant_delay", carried.GrantDelay)
+	return n.updateHistory(func(h *peerRecords) bool {
+		clear(h.Leases)
+		return true
+	})
+}
