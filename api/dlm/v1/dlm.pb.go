@@ -954,9 +954,10 @@ type ForceReleaseRequest struct {
 	// Zero removes all locks on the key.
 	Token int64 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
 	// Optional. See BatchRequest.
-	Deadline      *NodeTime `protobuf:"bytes,3,opt,name=deadline,proto3" json:"deadline,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Deadline       *NodeTime   `protobuf:"bytes,3,opt,name=deadline,proto3" json:"deadline,omitempty"`
+	OtherDeadlines []*NodeTime `protobuf:"bytes,4,rep,name=other_deadlines,json=otherDeadlines,proto3" json:"other_deadlines,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ForceReleaseRequest) Reset() {
@@ -1006,6 +1007,13 @@ func (x *ForceReleaseRequest) GetToken() int64 {
 func (x *ForceReleaseRequest) GetDeadline() *NodeTime {
 	if x != nil {
 		return x.Deadline
+	}
+	return nil
+}
+
+func (x *ForceReleaseRequest) GetOtherDeadlines() []*NodeTime {
+	if x != nil {
+		return x.OtherDeadlines
 	}
 	return nil
 }
@@ -2009,6 +2017,8 @@ type BatchRequest struct {
 	Deadline *NodeTime `protobuf:"bytes,2,opt,name=deadline,proto3" json:"deadline,omitempty"`
 	// The window that the client assumes. A node with a shorter one refuses to enqueue.
 	LivenessWindow *durationpb.Duration `protobuf:"bytes,3,opt,name=liveness_window,json=livenessWindow,proto3" json:"liveness_window,omitempty"`
+	// The deadline on the clocks of other processes, to which a proxy may send the request.
+	OtherDeadlines []*NodeTime `protobuf:"bytes,4,rep,name=other_deadlines,json=otherDeadlines,proto3" json:"other_deadlines,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -2060,6 +2070,13 @@ func (x *BatchRequest) GetDeadline() *NodeTime {
 func (x *BatchRequest) GetLivenessWindow() *durationpb.Duration {
 	if x != nil {
 		return x.LivenessWindow
+	}
+	return nil
+}
+
+func (x *BatchRequest) GetOtherDeadlines() []*NodeTime {
+	if x != nil {
+		return x.OtherDeadlines
 	}
 	return nil
 }
@@ -2546,8 +2563,11 @@ func (x *Lease) GetAge() *durationpb.Duration {
 }
 
 type ListenRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Manager       string                 `protobuf:"bytes,1,opt,name=manager,proto3" json:"manager,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Manager string                 `protobuf:"bytes,1,opt,name=manager,proto3" json:"manager,omitempty"`
+	// The processes on which the manager has a stream already. Each of them sends
+	// one response without events, and leaves that stream open.
+	SkipProcesses []uint64 `protobuf:"fixed64,2,rep,packed,name=skip_processes,json=skipProcesses,proto3" json:"skip_processes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2589,9 +2609,19 @@ func (x *ListenRequest) GetManager() string {
 	return ""
 }
 
+func (x *ListenRequest) GetSkipProcesses() []uint64 {
+	if x != nil {
+		return x.SkipProcesses
+	}
+	return nil
+}
+
 type ListenResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Events        []*Event               `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Empty in the responses that keep an idle stream open through a proxy.
+	Events []*Event `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
+	// As in NodeTime. The stream has the events for requests that this process received.
+	Process       uint64 `protobuf:"fixed64,2,opt,name=process,proto3" json:"process,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2631,6 +2661,13 @@ func (x *ListenResponse) GetEvents() []*Event {
 		return x.Events
 	}
 	return nil
+}
+
+func (x *ListenResponse) GetProcess() uint64 {
+	if x != nil {
+		return x.Process
+	}
+	return 0
 }
 
 type Event struct {
@@ -3634,11 +3671,12 @@ const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\fListResponse\x12%\n" +
 	"\x05locks\x18\x01 \x03(\v2\x0f.dlm.v1.KeyInfoR\x05locks\x12\x1d\n" +
 	"\n" +
-	"next_after\x18\x02 \x01(\tR\tnextAfter\"k\n" +
+	"next_after\x18\x02 \x01(\tR\tnextAfter\"\xa6\x01\n" +
 	"\x13ForceReleaseRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x03R\x05token\x12,\n" +
-	"\bdeadline\x18\x03 \x01(\v2\x10.dlm.v1.NodeTimeR\bdeadline\"@\n" +
+	"\bdeadline\x18\x03 \x01(\v2\x10.dlm.v1.NodeTimeR\bdeadline\x129\n" +
+	"\x0fother_deadlines\x18\x04 \x03(\v2\x10.dlm.v1.NodeTimeR\x0eotherDeadlines\"@\n" +
 	"\x14ForceReleaseResponse\x12(\n" +
 	"\aremoved\x18\x01 \x03(\v2\x0e.dlm.v1.HolderR\aremoved\"\x89\x01\n" +
 	"\aKeyInfo\x12\x10\n" +
@@ -3722,11 +3760,12 @@ const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\rmulti_acquire\x18\n" +
 	" \x01(\bR\fmultiAcquire\x12\x16\n" +
 	"\x06resize\x18\v \x01(\bR\x06resize\x12\x1c\n" +
-	"\tdeadlocks\x18\f \x01(\bR\tdeadlocks\"\xa4\x01\n" +
+	"\tdeadlocks\x18\f \x01(\bR\tdeadlocks\"\xdf\x01\n" +
 	"\fBatchRequest\x12\"\n" +
 	"\x05steps\x18\x01 \x03(\v2\f.dlm.v1.StepR\x05steps\x12,\n" +
 	"\bdeadline\x18\x02 \x01(\v2\x10.dlm.v1.NodeTimeR\bdeadline\x12B\n" +
-	"\x0fliveness_window\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x0elivenessWindow\"\x80\x01\n" +
+	"\x0fliveness_window\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x0elivenessWindow\x129\n" +
+	"\x0fother_deadlines\x18\x04 \x03(\v2\x10.dlm.v1.NodeTimeR\x0eotherDeadlines\"\x80\x01\n" +
 	"\rBatchResponse\x12,\n" +
 	"\aresults\x18\x01 \x03(\v2\x12.dlm.v1.StepResultR\aresults\x12\"\n" +
 	"\x03now\x18\x02 \x01(\v2\x10.dlm.v1.NodeTimeR\x03now\x12\x1d\n" +
@@ -3763,11 +3802,13 @@ const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\x05token\x18\x03 \x01(\x03R\x05token\x12+\n" +
 	"\x03ttl\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12 \n" +
 	"\x04mode\x18\x05 \x01(\x0e2\f.dlm.v1.ModeR\x04mode\x12+\n" +
-	"\x03age\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x03age\")\n" +
+	"\x03age\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x03age\"P\n" +
 	"\rListenRequest\x12\x18\n" +
-	"\amanager\x18\x01 \x01(\tR\amanager\"7\n" +
+	"\amanager\x18\x01 \x01(\tR\amanager\x12%\n" +
+	"\x0eskip_processes\x18\x02 \x03(\x06R\rskipProcesses\"Q\n" +
 	"\x0eListenResponse\x12%\n" +
-	"\x06events\x18\x01 \x03(\v2\r.dlm.v1.EventR\x06events\"\xea\x01\n" +
+	"\x06events\x18\x01 \x03(\v2\r.dlm.v1.EventR\x06events\x12\x18\n" +
+	"\aprocess\x18\x02 \x01(\x06R\aprocess\"\xea\x01\n" +
 	"\x05Event\x12&\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x12.dlm.v1.Event.KindR\x04kind\x12\x16\n" +
 	"\x06ticket\x18\x02 \x01(\x03R\x06ticket\x12#\n" +
@@ -3957,95 +3998,97 @@ var file_dlm_v1_dlm_proto_depIdxs = []int32{
 	17, // 12: dlm.v1.GetResponse.lock:type_name -> dlm.v1.KeyInfo
 	17, // 13: dlm.v1.ListResponse.locks:type_name -> dlm.v1.KeyInfo
 	25, // 14: dlm.v1.ForceReleaseRequest.deadline:type_name -> dlm.v1.NodeTime
-	18, // 15: dlm.v1.ForceReleaseResponse.removed:type_name -> dlm.v1.Holder
-	18, // 16: dlm.v1.KeyInfo.holders:type_name -> dlm.v1.Holder
-	19, // 17: dlm.v1.KeyInfo.waiters:type_name -> dlm.v1.Waiter
-	0,  // 18: dlm.v1.Holder.mode:type_name -> dlm.v1.Mode
-	56, // 19: dlm.v1.Holder.ttl:type_name -> google.protobuf.Duration
-	56, // 20: dlm.v1.Holder.held:type_name -> google.protobuf.Duration
-	56, // 21: dlm.v1.Holder.remaining:type_name -> google.protobuf.Duration
-	0,  // 22: dlm.v1.Waiter.mode:type_name -> dlm.v1.Mode
-	56, // 23: dlm.v1.Waiter.waiting:type_name -> google.protobuf.Duration
-	1,  // 24: dlm.v1.Error.reason:type_name -> dlm.v1.Reason
-	21, // 25: dlm.v1.Error.held:type_name -> dlm.v1.Held
-	22, // 26: dlm.v1.Error.lost:type_name -> dlm.v1.Lost
-	23, // 27: dlm.v1.Error.permits_mismatch:type_name -> dlm.v1.PermitsMismatch
-	24, // 28: dlm.v1.Error.deadlock:type_name -> dlm.v1.Deadlock
-	18, // 29: dlm.v1.Error.removed:type_name -> dlm.v1.Holder
-	56, // 30: dlm.v1.Held.remaining:type_name -> google.protobuf.Duration
-	55, // 31: dlm.v1.Deadlock.cycle:type_name -> dlm.v1.Deadlock.Wait
-	56, // 32: dlm.v1.NodeTime.uptime:type_name -> google.protobuf.Duration
-	28, // 33: dlm.v1.InfoResponse.properties:type_name -> dlm.v1.Properties
-	25, // 34: dlm.v1.InfoResponse.now:type_name -> dlm.v1.NodeTime
-	56, // 35: dlm.v1.Properties.min_ttl:type_name -> google.protobuf.Duration
-	56, // 36: dlm.v1.Properties.liveness_window:type_name -> google.protobuf.Duration
-	56, // 37: dlm.v1.Properties.poll_interval:type_name -> google.protobuf.Duration
-	31, // 38: dlm.v1.BatchRequest.steps:type_name -> dlm.v1.Step
-	25, // 39: dlm.v1.BatchRequest.deadline:type_name -> dlm.v1.NodeTime
-	56, // 40: dlm.v1.BatchRequest.liveness_window:type_name -> google.protobuf.Duration
-	32, // 41: dlm.v1.BatchResponse.results:type_name -> dlm.v1.StepResult
-	25, // 42: dlm.v1.BatchResponse.now:type_name -> dlm.v1.NodeTime
-	33, // 43: dlm.v1.Step.acquire:type_name -> dlm.v1.Claim
-	34, // 44: dlm.v1.Step.acquire_all:type_name -> dlm.v1.Claims
-	35, // 45: dlm.v1.Step.extend:type_name -> dlm.v1.Lease
-	35, // 46: dlm.v1.Step.release:type_name -> dlm.v1.Lease
-	35, // 47: dlm.v1.Step.downgrade:type_name -> dlm.v1.Lease
-	35, // 48: dlm.v1.StepResult.leases:type_name -> dlm.v1.Lease
-	20, // 49: dlm.v1.StepResult.error:type_name -> dlm.v1.Error
-	56, // 50: dlm.v1.Claim.ttl:type_name -> google.protobuf.Duration
-	0,  // 51: dlm.v1.Claim.mode:type_name -> dlm.v1.Mode
-	33, // 52: dlm.v1.Claims.claims:type_name -> dlm.v1.Claim
-	56, // 53: dlm.v1.Lease.ttl:type_name -> google.protobuf.Duration
-	0,  // 54: dlm.v1.Lease.mode:type_name -> dlm.v1.Mode
-	56, // 55: dlm.v1.Lease.age:type_name -> google.protobuf.Duration
-	38, // 56: dlm.v1.ListenResponse.events:type_name -> dlm.v1.Event
-	2,  // 57: dlm.v1.Event.kind:type_name -> dlm.v1.Event.Kind
-	35, // 58: dlm.v1.Event.lease:type_name -> dlm.v1.Lease
-	20, // 59: dlm.v1.Event.error:type_name -> dlm.v1.Error
-	41, // 60: dlm.v1.CheckResponse.findings:type_name -> dlm.v1.Finding
-	44, // 61: dlm.v1.StatusResponse.members:type_name -> dlm.v1.Member
-	56, // 62: dlm.v1.StatusResponse.grants_paused:type_name -> google.protobuf.Duration
-	44, // 63: dlm.v1.AddMemberResponse.member:type_name -> dlm.v1.Member
-	56, // 64: dlm.v1.RestoreRequest.grant_delay:type_name -> google.protobuf.Duration
-	3,  // 65: dlm.v1.LockService.TryLock:input_type -> dlm.v1.TryLockRequest
-	5,  // 66: dlm.v1.LockService.Acquire:input_type -> dlm.v1.AcquireRequest
-	7,  // 67: dlm.v1.LockService.Extend:input_type -> dlm.v1.ExtendRequest
-	9,  // 68: dlm.v1.LockService.Release:input_type -> dlm.v1.ReleaseRequest
-	11, // 69: dlm.v1.LockService.Get:input_type -> dlm.v1.GetRequest
-	13, // 70: dlm.v1.LockService.List:input_type -> dlm.v1.ListRequest
-	15, // 71: dlm.v1.LockService.ForceRelease:input_type -> dlm.v1.ForceReleaseRequest
-	26, // 72: dlm.v1.DriverService.Info:input_type -> dlm.v1.InfoRequest
-	29, // 73: dlm.v1.DriverService.Batch:input_type -> dlm.v1.BatchRequest
-	36, // 74: dlm.v1.DriverService.Listen:input_type -> dlm.v1.ListenRequest
-	39, // 75: dlm.v1.DriverService.Check:input_type -> dlm.v1.CheckRequest
-	42, // 76: dlm.v1.ClusterService.Status:input_type -> dlm.v1.StatusRequest
-	45, // 77: dlm.v1.ClusterService.AddMember:input_type -> dlm.v1.AddMemberRequest
-	47, // 78: dlm.v1.ClusterService.RemoveMember:input_type -> dlm.v1.RemoveMemberRequest
-	49, // 79: dlm.v1.ClusterService.TransferLeadership:input_type -> dlm.v1.TransferLeadershipRequest
-	51, // 80: dlm.v1.ClusterService.Snapshot:input_type -> dlm.v1.SnapshotRequest
-	53, // 81: dlm.v1.ClusterService.Restore:input_type -> dlm.v1.RestoreRequest
-	4,  // 82: dlm.v1.LockService.TryLock:output_type -> dlm.v1.TryLockResponse
-	6,  // 83: dlm.v1.LockService.Acquire:output_type -> dlm.v1.AcquireResponse
-	8,  // 84: dlm.v1.LockService.Extend:output_type -> dlm.v1.ExtendResponse
-	10, // 85: dlm.v1.LockService.Release:output_type -> dlm.v1.ReleaseResponse
-	12, // 86: dlm.v1.LockService.Get:output_type -> dlm.v1.GetResponse
-	14, // 87: dlm.v1.LockService.List:output_type -> dlm.v1.ListResponse
-	16, // 88: dlm.v1.LockService.ForceRelease:output_type -> dlm.v1.ForceReleaseResponse
-	27, // 89: dlm.v1.DriverService.Info:output_type -> dlm.v1.InfoResponse
-	30, // 90: dlm.v1.DriverService.Batch:output_type -> dlm.v1.BatchResponse
-	37, // 91: dlm.v1.DriverService.Listen:output_type -> dlm.v1.ListenResponse
-	40, // 92: dlm.v1.DriverService.Check:output_type -> dlm.v1.CheckResponse
-	43, // 93: dlm.v1.ClusterService.Status:output_type -> dlm.v1.StatusResponse
-	46, // 94: dlm.v1.ClusterService.AddMember:output_type -> dlm.v1.AddMemberResponse
-	48, // 95: dlm.v1.ClusterService.RemoveMember:output_type -> dlm.v1.RemoveMemberResponse
-	50, // 96: dlm.v1.ClusterService.TransferLeadership:output_type -> dlm.v1.TransferLeadershipResponse
-	52, // 97: dlm.v1.ClusterService.Snapshot:output_type -> dlm.v1.SnapshotResponse
-	54, // 98: dlm.v1.ClusterService.Restore:output_type -> dlm.v1.RestoreResponse
-	82, // [82:99] is the sub-list for method output_type
-	65, // [65:82] is the sub-list for method input_type
-	65, // [65:65] is the sub-list for extension type_name
-	65, // [65:65] is the sub-list for extension extendee
-	0,  // [0:65] is the sub-list for field type_name
+	25, // 15: dlm.v1.ForceReleaseRequest.other_deadlines:type_name -> dlm.v1.NodeTime
+	18, // 16: dlm.v1.ForceReleaseResponse.removed:type_name -> dlm.v1.Holder
+	18, // 17: dlm.v1.KeyInfo.holders:type_name -> dlm.v1.Holder
+	19, // 18: dlm.v1.KeyInfo.waiters:type_name -> dlm.v1.Waiter
+	0,  // 19: dlm.v1.Holder.mode:type_name -> dlm.v1.Mode
+	56, // 20: dlm.v1.Holder.ttl:type_name -> google.protobuf.Duration
+	56, // 21: dlm.v1.Holder.held:type_name -> google.protobuf.Duration
+	56, // 22: dlm.v1.Holder.remaining:type_name -> google.protobuf.Duration
+	0,  // 23: dlm.v1.Waiter.mode:type_name -> dlm.v1.Mode
+	56, // 24: dlm.v1.Waiter.waiting:type_name -> google.protobuf.Duration
+	1,  // 25: dlm.v1.Error.reason:type_name -> dlm.v1.Reason
+	21, // 26: dlm.v1.Error.held:type_name -> dlm.v1.Held
+	22, // 27: dlm.v1.Error.lost:type_name -> dlm.v1.Lost
+	23, // 28: dlm.v1.Error.permits_mismatch:type_name -> dlm.v1.PermitsMismatch
+	24, // 29: dlm.v1.Error.deadlock:type_name -> dlm.v1.Deadlock
+	18, // 30: dlm.v1.Error.removed:type_name -> dlm.v1.Holder
+	56, // 31: dlm.v1.Held.remaining:type_name -> google.protobuf.Duration
+	55, // 32: dlm.v1.Deadlock.cycle:type_name -> dlm.v1.Deadlock.Wait
+	56, // 33: dlm.v1.NodeTime.uptime:type_name -> google.protobuf.Duration
+	28, // 34: dlm.v1.InfoResponse.properties:type_name -> dlm.v1.Properties
+	25, // 35: dlm.v1.InfoResponse.now:type_name -> dlm.v1.NodeTime
+	56, // 36: dlm.v1.Properties.min_ttl:type_name -> google.protobuf.Duration
+	56, // 37: dlm.v1.Properties.liveness_window:type_name -> google.protobuf.Duration
+	56, // 38: dlm.v1.Properties.poll_interval:type_name -> google.protobuf.Duration
+	31, // 39: dlm.v1.BatchRequest.steps:type_name -> dlm.v1.Step
+	25, // 40: dlm.v1.BatchRequest.deadline:type_name -> dlm.v1.NodeTime
+	56, // 41: dlm.v1.BatchRequest.liveness_window:type_name -> google.protobuf.Duration
+	25, // 42: dlm.v1.BatchRequest.other_deadlines:type_name -> dlm.v1.NodeTime
+	32, // 43: dlm.v1.BatchResponse.results:type_name -> dlm.v1.StepResult
+	25, // 44: dlm.v1.BatchResponse.now:type_name -> dlm.v1.NodeTime
+	33, // 45: dlm.v1.Step.acquire:type_name -> dlm.v1.Claim
+	34, // 46: dlm.v1.Step.acquire_all:type_name -> dlm.v1.Claims
+	35, // 47: dlm.v1.Step.extend:type_name -> dlm.v1.Lease
+	35, // 48: dlm.v1.Step.release:type_name -> dlm.v1.Lease
+	35, // 49: dlm.v1.Step.downgrade:type_name -> dlm.v1.Lease
+	35, // 50: dlm.v1.StepResult.leases:type_name -> dlm.v1.Lease
+	20, // 51: dlm.v1.StepResult.error:type_name -> dlm.v1.Error
+	56, // 52: dlm.v1.Claim.ttl:type_name -> google.protobuf.Duration
+	0,  // 53: dlm.v1.Claim.mode:type_name -> dlm.v1.Mode
+	33, // 54: dlm.v1.Claims.claims:type_name -> dlm.v1.Claim
+	56, // 55: dlm.v1.Lease.ttl:type_name -> google.protobuf.Duration
+	0,  // 56: dlm.v1.Lease.mode:type_name -> dlm.v1.Mode
+	56, // 57: dlm.v1.Lease.age:type_name -> google.protobuf.Duration
+	38, // 58: dlm.v1.ListenResponse.events:type_name -> dlm.v1.Event
+	2,  // 59: dlm.v1.Event.kind:type_name -> dlm.v1.Event.Kind
+	35, // 60: dlm.v1.Event.lease:type_name -> dlm.v1.Lease
+	20, // 61: dlm.v1.Event.error:type_name -> dlm.v1.Error
+	41, // 62: dlm.v1.CheckResponse.findings:type_name -> dlm.v1.Finding
+	44, // 63: dlm.v1.StatusResponse.members:type_name -> dlm.v1.Member
+	56, // 64: dlm.v1.StatusResponse.grants_paused:type_name -> google.protobuf.Duration
+	44, // 65: dlm.v1.AddMemberResponse.member:type_name -> dlm.v1.Member
+	56, // 66: dlm.v1.RestoreRequest.grant_delay:type_name -> google.protobuf.Duration
+	3,  // 67: dlm.v1.LockService.TryLock:input_type -> dlm.v1.TryLockRequest
+	5,  // 68: dlm.v1.LockService.Acquire:input_type -> dlm.v1.AcquireRequest
+	7,  // 69: dlm.v1.LockService.Extend:input_type -> dlm.v1.ExtendRequest
+	9,  // 70: dlm.v1.LockService.Release:input_type -> dlm.v1.ReleaseRequest
+	11, // 71: dlm.v1.LockService.Get:input_type -> dlm.v1.GetRequest
+	13, // 72: dlm.v1.LockService.List:input_type -> dlm.v1.ListRequest
+	15, // 73: dlm.v1.LockService.ForceRelease:input_type -> dlm.v1.ForceReleaseRequest
+	26, // 74: dlm.v1.DriverService.Info:input_type -> dlm.v1.InfoRequest
+	29, // 75: dlm.v1.DriverService.Batch:input_type -> dlm.v1.BatchRequest
+	36, // 76: dlm.v1.DriverService.Listen:input_type -> dlm.v1.ListenRequest
+	39, // 77: dlm.v1.DriverService.Check:input_type -> dlm.v1.CheckRequest
+	42, // 78: dlm.v1.ClusterService.Status:input_type -> dlm.v1.StatusRequest
+	45, // 79: dlm.v1.ClusterService.AddMember:input_type -> dlm.v1.AddMemberRequest
+	47, // 80: dlm.v1.ClusterService.RemoveMember:input_type -> dlm.v1.RemoveMemberRequest
+	49, // 81: dlm.v1.ClusterService.TransferLeadership:input_type -> dlm.v1.TransferLeadershipRequest
+	51, // 82: dlm.v1.ClusterService.Snapshot:input_type -> dlm.v1.SnapshotRequest
+	53, // 83: dlm.v1.ClusterService.Restore:input_type -> dlm.v1.RestoreRequest
+	4,  // 84: dlm.v1.LockService.TryLock:output_type -> dlm.v1.TryLockResponse
+	6,  // 85: dlm.v1.LockService.Acquire:output_type -> dlm.v1.AcquireResponse
+	8,  // 86: dlm.v1.LockService.Extend:output_type -> dlm.v1.ExtendResponse
+	10, // 87: dlm.v1.LockService.Release:output_type -> dlm.v1.ReleaseResponse
+	12, // 88: dlm.v1.LockService.Get:output_type -> dlm.v1.GetResponse
+	14, // 89: dlm.v1.LockService.List:output_type -> dlm.v1.ListResponse
+	16, // 90: dlm.v1.LockService.ForceRelease:output_type -> dlm.v1.ForceReleaseResponse
+	27, // 91: dlm.v1.DriverService.Info:output_type -> dlm.v1.InfoResponse
+	30, // 92: dlm.v1.DriverService.Batch:output_type -> dlm.v1.BatchResponse
+	37, // 93: dlm.v1.DriverService.Listen:output_type -> dlm.v1.ListenResponse
+	40, // 94: dlm.v1.DriverService.Check:output_type -> dlm.v1.CheckResponse
+	43, // 95: dlm.v1.ClusterService.Status:output_type -> dlm.v1.StatusResponse
+	46, // 96: dlm.v1.ClusterService.AddMember:output_type -> dlm.v1.AddMemberResponse
+	48, // 97: dlm.v1.ClusterService.RemoveMember:output_type -> dlm.v1.RemoveMemberResponse
+	50, // 98: dlm.v1.ClusterService.TransferLeadership:output_type -> dlm.v1.TransferLeadershipResponse
+	52, // 99: dlm.v1.ClusterService.Snapshot:output_type -> dlm.v1.SnapshotResponse
+	54, // 100: dlm.v1.ClusterService.Restore:output_type -> dlm.v1.RestoreResponse
+	84, // [84:101] is the sub-list for method output_type
+	67, // [67:84] is the sub-list for method input_type
+	67, // [67:67] is the sub-list for extension type_name
+	67, // [67:67] is the sub-list for extension extendee
+	0,  // [0:67] is the sub-list for field type_name
 }
 
 func init() { file_dlm_v1_dlm_proto_init() }

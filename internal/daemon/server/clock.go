@@ -25,11 +25,20 @@ func (c nodeClock) now() *dlmv1.NodeTime {
 	return &dlmv1.NodeTime{Process: c.process, Uptime: durationpb.New(time.Since(c.started))}
 }
 
-// timeout returns the time until a deadline, at most limit. It ignores a missing
-// deadline, and one for another process.
-func (c nodeClock) timeout(deadline *dlmv1.NodeTime, limit time.Duration) time.Duration {
-	if deadline.GetProcess() != c.process {
-		return limit
+// deadlines is a request that has its deadline on the clock of each process that
+// the client knows.
+type deadlines interface {
+	GetDeadline() *dlmv1.NodeTime
+	GetOtherDeadlines() []*dlmv1.NodeTime
+}
+
+// timeout returns the time until a request's deadline, at most limit. It ignores
+// deadlines for other processes.
+func (c nodeClock) timeout(req deadlines, limit time.Duration) time.Duration {
+	for _, deadline := range append([]*dlmv1.NodeTime{req.GetDeadline()}, req.GetOtherDeadlines()...) {
+		if deadline.GetProcess() == c.process {
+			return min(limit, time.Until(c.started.Add(deadline.Uptime.AsDuration())))
+		}
 	}
-	return min(limit, time.Until(c.started.Add(deadline.Uptime.AsDuration())))
+	return limit
 }

@@ -3,6 +3,7 @@ package server
 import (
 	"log/slog"
 	"net/http"
+	"strings"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
@@ -25,7 +26,9 @@ func (s *Server) MountDashboard(cfg dashboard.Config, allowForce bool) {
 		<-s.serving.Done()
 		d.Close()
 	})
-	s.mux.Handle("GET /{$}", http.RedirectHandler(dashboard.AssetsPath, http.StatusFound))
+	toAssets := redirectTo(strings.TrimPrefix(dashboard.AssetsPath, "/"))
+	s.mux.Handle("GET /{$}", toAssets)
+	s.mux.Handle("GET "+strings.TrimSuffix(dashboard.AssetsPath, "/"), toAssets)
 	s.mux.Handle(dashboard.AssetsPath, dashboard.Assets())
 	s.Handle(dashboard.APIPath, access.Read, d.API())
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -42,7 +43,7 @@ func (s driverService) Batch(ctx context.Context, req *dlmv1.BatchRequest) (*dlm
 	if len(req.Steps) > apiconv.MaxSteps {
 		return nil, apiconv.Invalidf("the batch has %d steps, must have at most %d", len(req.Steps), apiconv.MaxSteps)
 	}
-	ctx, cancel := context.WithTimeout(ctx, clock.timeout(req.Deadline, maxBatchTime))
+	ctx, cancel := context.WithTimeout(ctx, clock.timeout(req, maxBatchTime))
 	defer cancel()
 
 	results := make([]*dlmv1.StepResult, len(req.Steps))
@@ -109,6 +110,13 @@ func (s driverService) Listen(ctx context.Context, req *dlmv1.ListenRequest, str
 	if err := cmp.Or(client.Require(access.Acquire), apiconv.CheckText("manager", req.Manager, apiconv.MaxOwnerLen)); err != nil {
 		return err
 	}
+	if slices.Contains(req.SkipProcesses, clock.process) {
+		return stream.Send(&dlmv1.ListenResponse{Process: clock.process})
+	}
+	// A proxy must neither hold events back nor close an idle stream.
+	stream.ResponseHeader().Set("X-Accel-Buffering", "no")
+	keepAlive := time.NewTicker(pingInterval)
+	defer keepAlive.Stop()
 	ctx, cancel := s.interruptible(ctx)
 	defer cancel()
 	sub, unsubscribe := s.hub.subscribe(client.Bind(req.Manager))
@@ -119,7 +127,7 @@ func (s driverService) Listen(ctx context.Context, req *dlmv1.ListenRequest, str
 	}
 	for {
 		events, missed := s.hub.take(sub)
-		if err := stream.Send(&dlmv1.ListenResponse{Events: apiconv.Map(events, encode)}); err != nil {
+		if err := stream.Send(&dlmv1.ListenResponse{Events: apiconv.Map(events, encode), Process: clock.process}); err != nil {
 			return err
 		}
 		if missed {
@@ -129,6 +137,7 @@ func (s driverService) Listen(ctx context.Context, req *dlmv1.ListenRequest, str
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-sub.ready:
+		case <-keepAlive.C:
 		}
 	}
 }

@@ -3,10 +3,7 @@ package server
 import (
 	"cmp"
 	"errors"
-	"net"
 	"net/http"
-	"net/url"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -85,22 +82,6 @@ const maxLongCallBytes = 8 << 10
 func prepareLongCall(w http.ResponseWriter, r *http.Request) {
 	r.Body = http.MaxBytesReader(w, r.Body, maxLongCallBytes)
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Time{}) // fails only on a closed connection
-}
-
-var crossOrigin = http.NewCrossOriginProtection()
-
-// checkOrigin keeps web pages out: by their Origin, and by the Host that a page
-// sends after DNS rebinding.
-func (s *Server) checkOrigin(r *http.Request) error {
-	if crossOrigin.Check(r) != nil {
-		return apiconv.Refusef(apiconv.ErrPermissionDenied, "cross-origin requests are not allowed")
-	}
-	host := (&url.URL{Host: r.Host}).Hostname()
-	matches := func(allowed string) bool { return allowed == "*" || strings.EqualFold(allowed, host) }
-	if s.cfg.Auth.Enabled() || matches("localhost") || net.ParseIP(host) != nil || slices.ContainsFunc(s.cfg.AllowedHosts, matches) {
-		return nil
-	}
-	return apiconv.Refusef(apiconv.ErrPermissionDenied, "host %.256q is not in the server's allowed-hosts", host)
 }
 
 var errorWriter = connect.NewErrorWriter()

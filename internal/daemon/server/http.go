@@ -28,7 +28,7 @@ func (s *Server) newHTTPServer() *http.Server {
 	protocols.SetUnencryptedHTTP2(true)
 	return &http.Server{
 		// Connect would read an oversized body to its end.
-		Handler:   http.MaxBytesHandler(s.mux, 2*apiconv.MaxMessageBytes),
+		Handler:   http.MaxBytesHandler(underAnyPath(s.mux), 2*apiconv.MaxMessageBytes),
 		Protocols: &protocols,
 		TLSConfig: s.cfg.TLS,
 		HTTP2: &http.HTTP2Config{

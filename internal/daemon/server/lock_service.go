@@ -107,7 +107,7 @@ func (s lockService) List(ctx context.Context, req *dlmv1.ListRequest) (*dlmv1.L
 }
 
 func (s lockService) ForceRelease(ctx context.Context, req *dlmv1.ForceReleaseRequest) (*dlmv1.ForceReleaseResponse, error) {
-	timeout := clock.timeout(req.Deadline, storeTimeout)
+	timeout := clock.timeout(req, storeTimeout)
 	if ctx.Err() != nil || timeout <= 0 {
 		return nil, errExpired
 	}

@@ -10,7 +10,8 @@ export const credentials = {
 
 /** Returns { body } or { error, status }; status is 0 without a response. With a request, it posts. */
 export async function call(path, request) {
-  const headers = { "Content-Type": "application/json" };
+  // Behind a proxy that replaces Host, the server cannot otherwise tell that the request is same-origin.
+  const headers = { "Content-Type": "application/json", "Dlm-Page-Origin": location.origin };
   if (credentials.get()) headers.Authorization = `Bearer ${credentials.get()}`;
   try {
     const response = await fetch(`api/${path}`, {
