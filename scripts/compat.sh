@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
-# Compares the working tree with each supported release: the exported API, and the
-# commands side by side on every store.
+# Compares the working tree with each supported release: the exported API, the .proto
+# files, the commands side by side on every store, and upgrades of the daemon.
+# Arguments go to go test.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 root=$PWD
 releases=(5bd436e 064949a)
 
-work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
-GOWORK=off go -C tools build -o "$root/bin/" golang.org/x/exp/cmd/apidiff
+# A fixed path keeps the releases' packages in the build cache.
+cache=${XDG_CACHE_HOME:-$HOME/.cache}/dlm-releases
+built=$cache/$(go env GOVERSION GOOS GOARCH | paste -sd -)
 
 # unpack COMMIT DIR
 unpack() {
@@ -21,25 +22,21 @@ unpack() {
 	mv "$2.$$" "$2"
 }
 
-status=0
+sources=()
 commands=()
 for release in "${releases[@]}"; do
-	# A fixed path keeps the release's packages in the build cache.
-	old=${XDG_CACHE_HOME:-$HOME/.cache}/dlm-releases/$release
-	[[ -d $old ]] || unpack "$release" "$old"
-	packages=$(go -C "$old" list -f '{{if ne .Name "main"}}{{.ImportPath}}{{end}}' work | grep -vE '/(internal|tests)/')
-	for package in $packages; do
-		api=${package//\//_}
-		[[ -f $work/$api ]] || bin/apidiff -w "$work/$api" "$package"
-		(cd "$old" && "$root/bin/apidiff" -w "$work/old.api" "$package")
-		changes=$(bin/apidiff -incompatible "$work/old.api" "$work/$api")
-		echo "api $release $package: ${changes:-compatible}"
-		[[ -z $changes ]] || status=1
-	done
-	go -C "$old" build -ldflags='-s -w' -o "$work/dlm-$release" ./cmd/dlm
-	commands+=(-old "$work/dlm-$release")
+	[[ -d $cache/$release ]] || unpack "$release" "$cache/$release"
+	command=$built/dlm-$release
+	if [[ ! -x $command ]]; then
+		go -C "$cache/$release" build -ldflags='-s -w' -o "$command.$$" ./cmd/dlm
+		mv "$command.$$" "$command"
+	fi
+	sources+=("$cache/$release")
+	commands+=(-old "$command")
 done
 
-go build -ldflags='-s -w' -o "$work/dlm-new" ./cmd/dlm
-scripts/go-test.sh -tags compat -count 1 ./tests/compat "${commands[@]}" -new "$work/dlm-new"
+status=0
+GOWORK=off go -C tools build -o "$root/bin/" ./breaking
+bin/breaking . "${sources[@]}" || status=1
+scripts/go-test.sh -tags compat -count 1 -timeout 10m ./tests/compat "$@" "${commands[@]}"
 exit $status

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os/exec"
+	"strings"
 	"testing"
 	"time"
 )
@@ -25,12 +26,19 @@ func (c command) exec(t *testing.T, args ...string) *exec.Cmd {
 	return cmd
 }
 
+// run checks the exit code and the output of a command.
+func (c command) run(t *testing.T, code int, phrase string, args ...string) {
+	t.Helper()
+	cmd := c.exec(t, args...)
+	cmd.Stderr = nil
+	if out, err := cmd.CombinedOutput(); cmd.ProcessState.ExitCode() != code || !strings.Contains(string(out), phrase) {
+		t.Fatalf("%s %q: %v, want exit code %d and %q in:\n%s", c.binary, args, err, code, phrase, out)
+	}
+}
+
 func (c command) expectHeld(t *testing.T) {
 	t.Helper()
-	cmd := c.exec(t, "run", "--no-wait", key, "--", "true")
-	if err := cmd.Run(); cmd.ProcessState.ExitCode() != exitHeld {
-		t.Fatalf("%s on a held key: %v, want exit code %d", c.binary, err, exitHeld)
-	}
+	c.run(t, exitHeld, "", "run", "--no-wait", key, "--", "true")
 }
 
 type keyInfo struct {

@@ -6,6 +6,8 @@ package compat_test
 
 import (
 	"flag"
+	"log"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -17,21 +19,31 @@ import (
 
 var (
 	oldBinaries []string
-	newBinary   = flag.String("new", "", "the current dlm command")
+	newBinary   string
 )
 
-func init() {
+func TestMain(m *testing.M) {
 	flag.Func("old", "a released dlm command; may be repeated", func(path string) error {
 		oldBinaries = append(oldBinaries, path)
 		return nil
 	})
+	dir, err := os.MkdirTemp("", "dlm-compat-")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+	if newBinary, err = servers.BuildDLM(dir); err != nil {
+		log.Panic(err)
+	}
+	m.Run()
 }
 
 // forEachRelease runs a test for released commands in parallel.
 func forEachRelease(t *testing.T, releases []string, test func(t *testing.T, old string)) {
-	if len(releases) == 0 || *newBinary == "" {
-		t.Fatal("-old and -new are required; run make compat")
+	if len(releases) == 0 {
+		t.Fatal("-old is required; run make compat")
 	}
+	t.Parallel()
 	for _, old := range releases {
 		t.Run(filepath.Base(old), func(t *testing.T) {
 			t.Parallel()
@@ -45,11 +57,11 @@ func TestReleaseBesideCurrent(t *testing.T) {
 		for _, kind := range append(slices.Clone(rig.Stores), redisCluster) {
 			t.Run(kind.Name+"/created by the release", func(t *testing.T) {
 				url := rig.PatientURL(kind.Start(t).URL)
-				alternate(t, command{old, url}, command{*newBinary, url}, 0)
+				alternate(t, command{old, url}, command{newBinary, url}, 0)
 			})
 			t.Run(kind.Name+"/created by the current version", func(t *testing.T) {
 				url := rig.PatientURL(kind.Start(t).URL)
-				alternate(t, command{*newBinary, url}, command{old, url}, 0)
+				alternate(t, command{newBinary, url}, command{old, url}, 0)
 			})
 		}
 	})

@@ -3,56 +3,88 @@
 package compat_test
 
 import (
-	"errors"
-	"os"
+	"os/exec"
 	"path/filepath"
-	"slices"
-	"strings"
 	"testing"
 
+	"github.com/go-dlm/dlm/internal/verify"
+	"github.com/go-dlm/dlm/internal/verify/verifytest"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
 // TestDaemonUpgrade replaces the nodes of a cluster one by one, from the release to
-// the current version and back. Clients of both versions use it after each step.
+// the current version and back. Clients of both versions run the checker's workload.
 func TestDaemonUpgrade(t *testing.T) {
-	releases := slices.DeleteFunc(slices.Clone(oldBinaries), func(path string) bool { return filepath.Base(path) == releaseWithoutDaemon })
-	forEachRelease(t, releases, func(t *testing.T, old string) {
-		program := filepath.Join(t.TempDir(), "dlm")
-		install(t, old, program)
-		nodes := servers.StartDLMCluster(t, 3, servers.DLMConfig{Program: program, Args: []string{servers.DLMSlowCommits}})
-		url := "dlm://" + strings.Join(servers.DLMAddrs(nodes), ",")
-		a, b := command{old, url}, command{*newBinary, url}
-		token := alternate(t, a, b, 0)
-		for _, version := range []command{b, a} {
-			install(t, version.binary, program)
-			for _, node := range nodes {
-				token = restartUnderLock(t, node, a, b, token)
-				token = alternate(t, b, a, token)
+	forEachDaemonRelease(t, func(t *testing.T, old string) {
+		u := &upgrade{t: t, nodes: newNodes(t, 3)}
+		startCluster(u.nodes, old, old, old)
+		url, versions := urlOf(u.nodes...), []string{old, newBinary}
+		u.run = verifytest.Start(t, verify.Config{
+			Store: "raft", Clients: len(versions), Rate: 40,
+			URL:     func(int) string { return url },
+			Command: func(i int) *exec.Cmd { return exec.Command(versions[i]) },
+		})
+		// One lock is held throughout each direction, with a waiter of the other version.
+		holder := command{old, url}.start(t)
+		token := holder.token(t)
+		for _, version := range []string{newBinary, old} {
+			next := command{version, url}
+			waiter := next.start(t)
+			servers.Until(t, "the waiter is queued", func() bool { return len(next.get(t).Waiters) == 1 })
+			u.replaceAll(version)
+			next.expectHeld(t)
+			waiter.expectWaiting(t)
+			holder.finish(t)
+			last := token
+			if holder, token = waiter, waiter.token(t); token <= last {
+				t.Fatalf("%s got token %d after %d", version, token, last)
 			}
 		}
+		holder.finish(t)
+		verifytest.Finish(t, u.run)
 	})
 }
 
-const releaseWithoutDaemon = "dlm-5bd436e"
+type upgrade struct {
+	t     *testing.T
+	nodes []*node
+	run   *verify.Run
+}
 
-// install makes program a link to a binary. Running processes are not affected.
-func install(t *testing.T, binary, program string) {
-	if err := errors.Join(os.RemoveAll(program), os.Symlink(binary, program)); err != nil {
-		t.Fatal(err)
+// replaceAll restarts each node with a binary. Each version leads each mix.
+func (u *upgrade) replaceAll(binary string) {
+	for i, n := range u.nodes {
+		u.step("restart of "+n.name+" as "+filepath.Base(binary), func() {
+			n.Terminate()
+			n.startAmong(u.nodes, binary).WaitReady()
+		})
+		if i == len(u.nodes)-1 {
+			return
+		}
+		for _, leader := range []*node{n, u.nodes[i+1]} {
+			u.step("transfer to "+leader.name, leader.lead)
+		}
+		u.killMiddle()
 	}
 }
 
-// restartUnderLock checks that a lock survives a node's restart, and returns its token.
-func restartUnderLock(t *testing.T, node *servers.DLM, holder, rival command, last int64) int64 {
-	job := holder.start(t)
-	token := job.token(t)
-	if token <= last {
-		t.Fatalf("%s got token %d after %d", holder.binary, token, last)
-	}
-	node.Terminate()
-	node.Restart()
-	rival.expectHeld(t)
-	job.finish(t)
-	return token
+// killMiddle kills the second node as the leader. The first and the last have
+// different versions, and must hold an election together.
+func (u *upgrade) killMiddle() {
+	n := u.nodes[1]
+	u.step("SIGKILL of the leader", func() {
+		n.lead()
+		n.Kill()
+		u.nodes[0].WaitReady()
+	})
+	n.Restart()
+}
+
+// step makes a change, and waits until all clients and keys work again.
+func (u *upgrade) step(name string, change func()) {
+	u.t.Log(name)
+	end := u.run.Fault(name)
+	change()
+	end()
+	must(u.t, u.run.AwaitRecovery(u.t.Context()))
 }

@@ -1,0 +1,194 @@
+//go:build compat
+
+package compat_test
+
+import (
+	"bytes"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/go-dlm/dlm"
+	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
+	"github.com/go-dlm/dlm/api/dlm/v1/dlmv1connect"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/apiconv"
+)
+
+// patientWaiters keeps tickets that nobody polls.
+const patientWaiters = "--liveness-window=1h"
+
+// TestDaemonData passes what one version wrote to the other: as a data directory,
+// as a snapshot for a new member, and as a backup.
+func TestDaemonData(t *testing.T) {
+	forEachDaemonRelease(t, func(t *testing.T, old string) {
+		for name, v := range map[string]struct{ writer, reader string }{"upgrade": {old, newBinary}, "rollback": {newBinary, old}} {
+			t.Run(name, func(t *testing.T) {
+				t.Parallel()
+				passData(t, v.writer, v.reader)
+			})
+		}
+	})
+}
+
+func passData(t *testing.T, writer, reader string) {
+	nodes := newNodes(t, 2)
+	first, second := nodes[0], nodes[1]
+	first.start(writer, patientWaiters).WaitReady()
+	inSnapshot := populate(first, "snapshot/")
+	fillLog(first)
+	inLog := populate(first, "log/")
+	want, last := locks(first), nextToken(first)
+	for _, client := range []string{writer, reader} {
+		backup := filepath.Join(t.TempDir(), "backup")
+		first.client(client).run(t, 0, "", "cluster", "snapshot", backup)
+		expectRestore(t, reader, backup, last)
+	}
+	first.Kill()
+
+	first.start(reader, patientWaiters).WaitReady()
+	expectLocks(first, want)
+	if token := nextToken(first); token != last+1 {
+		t.Fatalf("got token %d, want %d", token, last+1)
+	}
+
+	first.Terminate()
+	first.startAmong(nodes, writer, patientWaiters)
+	second.startAmong(nodes, reader, patientWaiters, "--log-level=debug").lead()
+	if !strings.Contains(second.Log(), "Installed remote snapshot") {
+		t.Fatal("the new member did not catch up by a snapshot")
+	}
+	expectLocks(second, want)
+	if token := nextToken(second); token <= last+1 {
+		t.Fatalf("got token %d after %d", token, last+1)
+	}
+	inSnapshot.expectHandOver(second)
+	inLog.expectHandOver(second)
+}
+
+// queue is an exclusive lock with waiters.
+type queue struct {
+	holder driver.Lease
+	next   string
+}
+
+// populate creates every kind of holder and waiter under a prefix.
+func populate(n *node, prefix string) queue {
+	b := n.connect()
+	request := func(key, owner string, mode driver.Mode, limit int, want error) driver.Lease {
+		lease, err := b.Acquire(n.t.Context(), driver.Request{
+			Key: prefix + key, Owner: prefix + owner, TTL: time.Hour, Mode: mode, Limit: limit, Enqueue: true, Manager: "manager",
+		})
+		if !errors.Is(err, want) {
+			n.t.Fatalf("%s for %s: got %v, want %v", key, owner, err, want)
+		}
+		return lease
+	}
+	holder := request("exclusive", "a", driver.Exclusive, 1, nil)
+	request("exclusive", "b", driver.Exclusive, 1, dlm.ErrHeld)
+	request("exclusive", "c", driver.Shared, 1, dlm.ErrHeld)
+	request("shared", "d", driver.Shared, 1, nil)
+	request("shared", "e", driver.Shared, 1, nil)
+	request("shared", "f", driver.Exclusive, 1, dlm.ErrHeld)
+	request("permits", "g", driver.Exclusive, 2, nil)
+	request("permits", "h", driver.Exclusive, 2, nil)
+	request("permits", "i", driver.Exclusive, 2, dlm.ErrHeld)
+	must(n.t, b.Downgrade(n.t.Context(), request("downgraded", "j", driver.Exclusive, 1, nil)))
+	must(n.t, b.Release(n.t.Context(), request("released", "k", driver.Exclusive, 1, nil)))
+	n.client(n.binary).run(n.t, 0, "", "acquire", "--ttl=1h", "--label=nightly-ü", prefix+"labelled")
+	n.client(n.binary).run(n.t, 0, "nightly-ü", "get", prefix+"labelled")
+	return queue{holder, prefix + "b"}
+}
+
+func (q queue) expectHandOver(n *node) {
+	b := n.connect()
+	must(n.t, b.Release(n.t.Context(), q.holder))
+	info, err := b.Inspect(n.t.Context(), q.holder.Key)
+	if err != nil || len(info.Holders) != 1 || info.Holders[0].Owner != q.next || info.Holders[0].Token <= q.holder.Token {
+		n.t.Fatalf("after a release: %+v, %v; want a grant to %s", info, err, q.next)
+	}
+}
+
+// fillLog renews locks that do not exist until the node has a snapshot. The entries
+// are small enough that there are more than a compaction keeps. It sends raw requests,
+// which cost far less under the race detector.
+func fillLog(n *node) {
+	lease := apiconv.EncodeLease(driver.Lease{Key: strings.Repeat("k", 500), Owner: strings.Repeat("o", 250), Token: 1, TTL: time.Hour})
+	body, err := proto.Marshal(&dlmv1.BatchRequest{Steps: slices.Repeat([]*dlmv1.Step{{Op: &dlmv1.Step_Extend{Extend: lease}}}, 18)})
+	must(n.t, err)
+	transport := &http.Transport{DisableCompression: true}
+	defer transport.CloseIdleConnections()
+	url := "http://" + n.Addr() + dlmv1connect.DriverServiceBatchProcedure
+	for sent := 0; !hasSnapshot(n); sent += len(body) {
+		req, err := http.NewRequestWithContext(n.t.Context(), http.MethodPost, url, bytes.NewReader(body))
+		must(n.t, err)
+		req.Header.Set("Content-Type", "application/proto")
+		res, err := transport.RoundTrip(req)
+		must(n.t, err)
+		_, err = io.Copy(io.Discard, res.Body)
+		must(n.t, errors.Join(err, res.Body.Close()))
+		if res.StatusCode != http.StatusOK || sent > 128<<20 {
+			n.t.Fatalf("no snapshot after %d bytes; the last response is %s", sent, res.Status)
+		}
+	}
+}
+
+func hasSnapshot(n *node) bool {
+	dirs, err := filepath.Glob(filepath.Join(n.DataDir(), "snapshots", "*[0-9]")) // unfinished ones end in .tmp
+	must(n.t, err)
+	return len(dirs) > 0
+}
+
+// locks lists all keys, without the times that pass.
+func locks(n *node) []driver.KeyInfo {
+	keys, err := n.connect().List(n.t.Context(), "", "", 0)
+	must(n.t, err)
+	for _, key := range keys {
+		for i := range key.Holders {
+			h := &key.Holders[i]
+			h.Held, h.Remaining = 0, h.Remaining.Round(time.Hour)
+		}
+		for i := range key.Waiters {
+			key.Waiters[i].Waiting = 0
+		}
+	}
+	return keys
+}
+
+func expectLocks(n *node, want []driver.KeyInfo) {
+	n.t.Helper()
+	if got := locks(n); len(got) == 0 || !reflect.DeepEqual(got, want) {
+		n.t.Fatalf("%s has the locks\n%+v\nwant\n%+v", n.name, got, want)
+	}
+}
+
+// nextToken acquires and releases a lock.
+func nextToken(n *node) int64 {
+	b := n.connect()
+	lease, err := b.Acquire(n.t.Context(), driver.Request{Key: "token", Owner: rand.Text(), TTL: time.Hour, Limit: 1})
+	must(n.t, err)
+	must(n.t, b.Release(n.t.Context(), lease))
+	return lease.Token
+}
+
+// expectRestore starts a cluster from a backup, which must have the token counter
+// and the old max-ttl.
+func expectRestore(t *testing.T, binary, backup string, last int64) {
+	n := newNodes(t, 1)[0].start(binary, "--restore", backup, "--max-ttl=1m")
+	n.WaitReady()
+	defer n.Kill()
+	if paused, err := time.ParseDuration(n.Status().GrantsPaused); err != nil || paused.Round(time.Hour) != 24*time.Hour {
+		t.Fatalf("grants are paused for %v (%v), want 24h", paused, err)
+	}
+	n.client(binary).run(t, 0, fmt.Sprint("above ", last, ","), "cluster", "restore", backup)
+}
