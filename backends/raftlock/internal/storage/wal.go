@@ -15,6 +15,8 @@ import (
 	"github.com/hashicorp/raft-wal/metadb"
 	"github.com/hashicorp/raft-wal/segment"
 	"github.com/hashicorp/raft-wal/types"
+
+	_ "github.com/go-dlm/dlm/backends/raftlock/internal/stdlog" // undoes a side effect of raft-wal
 )
 
 // segmentSize is the size of a log file. Each is allocated whole.
