@@ -4,6 +4,9 @@ import (
 	"crypto/rand"
 	"encoding/hex"
 	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
 	"time"
 
 	"go.etcd.io/bbolt"
@@ -48,26 +51,42 @@ func (id *Identity) layout(c *wire.Codec) {
 // identityFile stores the identity. Its file lock guards the directory.
 type identityFile struct{ *bbolt.DB }
 
-func openIdentity(path string) (identityFile, error) {
-	db, err := bbolt.Open(path, 0o600, &bbolt.Options{Timeout: 500 * time.Millisecond})
-	if errors.Is(err, bbolt.ErrTimeout) {
-		err = errors.New("it is in use by another node")
+func openIdentity(dir string) (identityFile, error) {
+	path := filepath.Join(dir, identityName)
+	_, err := readBolt(path)
+	if errors.Is(err, wire.ErrDamaged) && !hasLog(dir) {
+		err = os.Truncate(path, 0) // the first start could not finish the file
 	}
+	if err != nil {
+		return identityFile{}, err
+	}
+	db, err := openBolt(path, false)
 	return identityFile{db}, err
 }
 
-// load returns the zero Identity if none is stored.
-func (f identityFile) load() (id Identity, err error) {
-	err = f.View(func(tx *bbolt.Tx) error {
-		if b := tx.Bucket(identityKey); b != nil {
-			return identityFormat.Decode(b.Get(identityKey), id.layout)
-		}
-		return nil
-	})
-	return id, err
+// hasLog reports whether a start may have come as far as the log.
+func hasLog(dir string) bool {
+	files, listErr := os.ReadDir(filepath.Join(dir, logName))
+	_, err := os.Stat(filepath.Join(dir, watermarkName))
+	return listErr != nil || len(files) > 0 || !errors.Is(err, os.ErrNotExist)
 }
 
-func (f identityFile) save(id Identity) error {
+// ReadIdentity returns the identity in a directory, or zero if there is none. It
+// takes no lock.
+func ReadIdentity(dir string) (id Identity, err error) {
+	buckets, err := readBolt(filepath.Join(dir, identityName))
+	b, found := buckets[string(identityKey)]
+	if !found {
+		return Identity{}, err
+	}
+	if err := identityFormat.Decode(b[string(identityKey)], id.layout); err != nil {
+		return Identity{}, fmt.Errorf("%s: %w", identityName, err)
+	}
+	return id, nil
+}
+
+func (f identityFile) save(id Identity) (err error) {
+	defer recoverDamage(&err, identityName)
 	return f.Update(func(tx *bbolt.Tx) error {
 		b, err := tx.CreateBucketIfNotExists(identityKey)
 		if err != nil {

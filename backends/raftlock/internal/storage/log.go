@@ -4,12 +4,15 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"strconv"
+	"syscall"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	wal "github.com/hashicorp/raft-wal"
+	"github.com/hashicorp/raft-wal/metadb"
 
 	"github.com/go-dlm/dlm/backends/raftlock/internal/wire"
 )
@@ -22,23 +25,41 @@ type checkedLog struct {
 	*wal.WAL
 	filer *segmentFiler
 	end   watermark
+
+	snapshots *snapshotStore
 }
 
-func (s *Store) openLog(dir string, snapshotIndex uint64, logger hclog.Logger) error {
+func (s *Store) openLog(dir string, snapshots *snapshotStore, logger hclog.Logger) error {
+	if _, err := readWALMeta(dir); err != nil {
+		return err
+	}
 	end, err := openWatermark(filepath.Join(dir, watermarkName))
 	if err != nil {
 		return err
 	}
 	s.closers = append(s.closers, end)
-	l := &checkedLog{end: end}
+	l := &checkedLog{end: end, snapshots: snapshots}
 	if l.WAL, l.filer, err = s.openWAL(filepath.Join(dir, logName), logger); err != nil {
-		if errors.Is(err, wal.ErrCorrupt) {
-			return damagedf("%v", err)
-		}
-		return err
+		return explainOpen(err)
 	}
 	s.Log = l
-	return l.verify(snapshotIndex)
+	snapshotIndex := snapshots.latestIndex()
+	if err := l.verify(snapshotIndex); err != nil {
+		return err
+	}
+	if last, err := l.LastIndex(); err != nil || last == 0 || last >= snapshotIndex {
+		return err
+	}
+	// The node stopped between installing a snapshot and dropping its old log.
+	return l.DeleteRange(0, snapshotIndex)
+}
+
+// explainOpen marks an error of raft-wal as damage, unless the system caused it.
+func explainOpen(err error) error {
+	if _, system := errors.AsType[syscall.Errno](err); system && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return damagedf("%s: %v", logName, err)
 }
 
 // verify checks that the snapshot and the log hold all that was acknowledged.
@@ -46,7 +67,7 @@ func (l *checkedLog) verify(snapshotIndex uint64) error {
 	first, firstErr := l.FirstIndex()
 	last, lastErr := l.LastIndex()
 	end, endErr := l.end.load()
-	term, termErr := l.GetUint64([]byte("CurrentTerm"))
+	term, termErr := l.GetUint64([]byte(termKey))
 	switch err := errors.Join(firstErr, lastErr, endErr, termErr); {
 	case err != nil:
 		return err
@@ -57,8 +78,7 @@ func (l *checkedLog) verify(snapshotIndex uint64) error {
 	case first > snapshotIndex+1:
 		return damagedf("no snapshot covers the entries before %d", first)
 	case last < snapshotIndex:
-		// The node stopped between installing a snapshot and dropping its old log.
-		return l.DeleteRange(first, last)
+		return nil // the snapshot replaces the log
 	}
 	var entry raft.Log
 	for i := first; i <= last; i++ {
@@ -84,7 +104,7 @@ func entryChecksum(e *raft.Log) []byte {
 }
 
 func (l *checkedLog) GetLog(index uint64, e *raft.Log) (err error) {
-	defer recoverDamage(&err)
+	defer recoverDamage(&err, logName)
 	switch err := l.WAL.GetLog(index, e); {
 	case err == nil:
 	case errors.Is(err, raft.ErrLogNotFound) || !l.contains(index):
@@ -126,7 +146,8 @@ func (l *checkedLog) StoreLogs(entries []*raft.Log) error {
 func (l *checkedLog) DeleteRange(from, to uint64) error {
 	last, err := l.LastIndex()
 	if err == nil && to >= last && from <= last {
-		err = l.end.lower(max(from, 1) - 1)
+		// Of an empty log, the watermark still reveals a lost snapshot.
+		err = l.end.lower(max(max(from, 1)-1, min(l.snapshots.latestIndex(), last)))
 	}
 	if err != nil {
 		return err
@@ -134,7 +155,8 @@ func (l *checkedLog) DeleteRange(from, to uint64) error {
 	return l.WAL.DeleteRange(from, to)
 }
 
-func (l *checkedLog) Set(key, value []byte) error {
+func (l *checkedLog) Set(key, value []byte) (err error) {
+	defer recoverDamage(&err, metadb.FileName)
 	return l.WAL.Set(key, voteFormat.Encode(func(c *wire.Codec) { wire.String(c, new(string(value))) }))
 }
 

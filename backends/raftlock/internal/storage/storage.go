@@ -11,7 +11,6 @@ import (
 	"runtime"
 	"runtime/debug"
 	"slices"
-	"strings"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -23,6 +22,7 @@ import (
 const (
 	identityName  = "node.db"
 	logName       = "log"
+	walMetaName   = logName + "/" + metadb.FileName
 	watermarkName = "log-end"
 )
 
@@ -52,32 +52,47 @@ func Open(dir string, logger hclog.Logger) (*Store, error) {
 }
 
 func (s *Store) open(dir string, logger hclog.Logger) (err error) {
-	defer recoverDamage(&err)
+	defer recoverDamage(&err, logName)
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // bbolt maps its files, even truncated ones
 	if err := os.MkdirAll(filepath.Join(dir, logName), 0o700); err != nil {
 		return err
 	}
-	file, err := openIdentity(filepath.Join(dir, identityName))
+	file, err := openIdentity(dir)
 	if err != nil {
 		return err
 	}
 	s.closers, s.SaveIdentity = append(s.closers, file), file.save
-	if s.Identity, err = file.load(); err != nil {
+	if s.Identity, err = ReadIdentity(dir); err != nil {
 		return err
 	}
 	if s.Identity.Node != "" {
-		if err := requireFiles(dir, watermarkName, filepath.Join(logName, metadb.FileName)); err != nil {
+		if err := requireFiles(dir, watermarkName, walMetaName); err != nil {
 			return err
 		}
 	}
-	snapshotIndex, err := s.openSnapshots(dir, logger)
+	snapshots, err := openSnapshots(dir, logger)
 	if err != nil {
 		return err
 	}
-	if err := s.openLog(dir, snapshotIndex, logger); err != nil || s.Identity.Node != "" {
+	s.Snapshots = snapshots
+	if err := s.openLog(dir, snapshots, logger); err != nil {
 		return err
 	}
-	return s.createIdentity(dir)
+	if s.Identity.Node == "" {
+		return s.createIdentity(dir)
+	}
+	return s.undoBootstrap(snapshots.latestIndex())
+}
+
+// undoBootstrap lets a node create its cluster again if it stopped between storing
+// the first term and the first entry. Every election has a later term.
+func (s *Store) undoBootstrap(snapshotIndex uint64) error {
+	last, lastErr := s.Log.LastIndex()
+	term, termErr := s.Log.GetUint64([]byte(termKey))
+	if err := errors.Join(lastErr, termErr); err != nil || term != 1 || max(last, snapshotIndex) > 0 {
+		return err
+	}
+	return s.Log.SetUint64([]byte(termKey), 0)
 }
 
 // createIdentity is the last step of creating a directory.
@@ -95,40 +110,6 @@ func (s *Store) createIdentity(dir string) error {
 	_ = syncDir(filepath.Dir(dir)) // the parent need not be readable
 	s.Identity.Node = NewID()
 	return s.SaveIdentity(s.Identity)
-}
-
-// openSnapshots verifies the latest snapshot and returns its index, or 0.
-func (s *Store) openSnapshots(dir string, logger hclog.Logger) (index uint64, err error) {
-	// An older snapshot is no fallback, as the log after it has been compacted.
-	if s.Snapshots, err = raft.NewFileSnapshotStoreWithLogger(dir, 1, logger); err != nil {
-		return 0, err
-	}
-	if err := removeUnfinished(filepath.Join(dir, "snapshots")); err != nil {
-		return 0, err
-	}
-	list, err := s.Snapshots.List()
-	if err != nil || len(list) == 0 {
-		return 0, err
-	}
-	meta, content, err := s.Snapshots.Open(list[0].ID)
-	if err != nil {
-		return 0, damagedf("snapshot %q: %v", list[0].ID, err)
-	}
-	defer content.Close()
-	if !strings.HasPrefix(meta.ID, fmt.Sprintf("%d-%d-", meta.Term, meta.Index)) {
-		return 0, damagedf("snapshot %q claims term %d and index %d", meta.ID, meta.Term, meta.Index)
-	}
-	return meta.Index, nil
-}
-
-func removeUnfinished(snapshotDir string) error {
-	entries, err := os.ReadDir(snapshotDir)
-	for _, e := range entries {
-		if strings.HasSuffix(e.Name(), ".tmp") {
-			err = errors.Join(err, os.RemoveAll(filepath.Join(snapshotDir, e.Name())))
-		}
-	}
-	return err
 }
 
 // Close closes the files and unlocks the directory.
@@ -165,10 +146,10 @@ func damagedf(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", wire.ErrDamaged, fmt.Sprintf(format, args...))
 }
 
-// recoverDamage turns a panic into an error. bbolt and the decoder of raft-wal
-// panic on some damaged input.
-func recoverDamage(err *error) {
+// recoverDamage turns a panic into an error that names the file. bbolt and the
+// decoder of raft-wal panic on some damaged input.
+func recoverDamage(err *error, name string) {
 	if r := recover(); r != nil {
-		*err = damagedf("%v", r)
+		*err = damagedf("%s: %v", name, r)
 	}
 }
