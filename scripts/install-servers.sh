@@ -18,6 +18,8 @@ etcd            etcd-server
 postgres        postgresql
 pgbouncer       pgbouncer
 pgpool          pgpool2
+nginx           nginx
+systemd-analyze systemd
 mariadbd        mariadb-server
 java            openjdk-17-jre-headless
 /usr/share/java/zookeeper.jar  libzookeeper-java

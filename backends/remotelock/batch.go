@@ -116,9 +116,12 @@ func (b *Backend) nodeTimeout() time.Duration { return b.nodes.opts.Timeout / 4 
 func (b *Backend) roundTrip(n *node, steps []*dlmv1.Step) ([]*dlmv1.StepResult, error) {
 	ctx, cancel := context.WithTimeout(b.nodes.tasks.Context(), b.nodes.opts.Timeout)
 	defer cancel()
-	res, err := n.steps.Batch(ctx, &dlmv1.BatchRequest{
-		Steps: steps, Deadline: n.after(b.nodeTimeout()), LivenessWindow: durationpb.New(b.props.LivenessWindow),
-	})
+	if steps[0].GetExtend() != nil {
+		ctx = context.WithValue(ctx, renewalKey{}, true)
+	}
+	req := &dlmv1.BatchRequest{Steps: steps, LivenessWindow: durationpb.New(b.props.LivenessWindow)}
+	req.Deadline, req.OtherDeadlines = n.clocks.after(b.nodeTimeout())
+	res, err := n.steps.Batch(ctx, req)
 	if err == nil && len(res.Results) != len(steps) {
 		err = errMalformed
 	} else if err == nil {
@@ -127,7 +130,7 @@ func (b *Backend) roundTrip(n *node, steps []*dlmv1.Step) ([]*dlmv1.StepResult, 
 	if err != nil {
 		return nil, b.rpcError(b.nodes.tasks.Context(), n, err)
 	}
-	n.observe(res.Now)
+	n.clocks.observe(res.Now)
 	for _, result := range res.Results {
 		n.noteError(apiconv.DecodeError(result.Error))
 	}

@@ -4,6 +4,9 @@
 // prefers the Raft leader, and moves to another node when its node dies, stops
 // responding or cannot reach the store. Locks and queue positions survive the move.
 //
+// An endpoint may be a reverse proxy. If that does not speak HTTP/2, the backend uses
+// a pool of HTTP/1.1 connections.
+//
 // The guarantees and tokens are those of the daemon's store. A lock belongs to the
 // authenticated client: any process with its credentials can extend or release it.
 //

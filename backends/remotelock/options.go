@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"net"
+	"path"
 	"strings"
 	"time"
 
@@ -28,6 +29,9 @@ type Options struct {
 	// TLSSource replaces TLS. It is called for each new connection, so certificates
 	// can change. It must not return nil.
 	TLSSource func() *tls.Config
+	// Path is the path under which a reverse proxy serves the daemon, such as "/dlm".
+	// It is no prefix for keys.
+	Path string
 	// Timeout is how long a node may take to respond before the backend leaves
 	// it. Keep it below a third of the shortest TTL. From 100ms to 1m. Defaults to 2s.
 	Timeout time.Duration
@@ -47,6 +51,7 @@ func (o *Options) withDefaults() (Options, error) {
 	if strings.ContainsFunc(out.Token, func(r rune) bool { return r <= ' ' || r > '~' }) {
 		return out, apiconv.Invalidf("the token must be printable ASCII without spaces")
 	}
+	out.Path = path.Join("/", out.Path)
 	if out.TokenSource == nil {
 		out.TokenSource = func() string { return out.Token }
 	}
@@ -54,4 +59,14 @@ func (o *Options) withDefaults() (Options, error) {
 		out.TLSSource = func() *tls.Config { return out.TLS }
 	}
 	return out, nil
+}
+
+// tlsFor returns the configuration for a new connection, or nil for plain text.
+func (o *Options) tlsFor(t target) *tls.Config {
+	if o.TLSSource == nil {
+		return nil
+	}
+	config := o.TLSSource().Clone()
+	config.ServerName, config.NextProtos = cmp.Or(config.ServerName, t.host), nil
+	return config
 }

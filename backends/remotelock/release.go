@@ -51,7 +51,8 @@ func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) ([]
 	if err := cmp.Or(err, apiconv.CheckNames(key, "")); err != nil {
 		return nil, err
 	}
-	req := &dlmv1.ForceReleaseRequest{Key: key, Token: token, Deadline: n.after(b.nodeTimeout())}
+	req := &dlmv1.ForceReleaseRequest{Key: key, Token: token}
+	req.Deadline, req.OtherDeadlines = n.clocks.after(b.nodeTimeout())
 	res, err := n.locks.ForceRelease(ctx, req)
 	removed := slices.Concat(res.GetRemoved(), apiconv.Detail(err).GetRemoved())
 	return apiconv.Map(removed, apiconv.DecodeHolder), b.rpcError(ctx, n, err)

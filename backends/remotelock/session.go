@@ -112,6 +112,9 @@ func (s *selector) replace(previous *node) {
 	defer s.mu.Unlock()
 	if err == nil {
 		s.clusterID = cmp.Or(s.clusterID, n.info.ClusterId)
+		if n.addr == avoid {
+			n.clocks.inherit(&previous.clocks)
+		}
 		s.node, n.since = n, time.Now()
 		n.current, n.retire = context.WithCancel(s.tasks.Context())
 		if !s.tasks.Go(func() { s.closeWhenRetired(n) }) {

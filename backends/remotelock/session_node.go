@@ -1,24 +1,25 @@
 package remotelock
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
+	"net/http/httptrace"
 	"net/url"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 	"github.com/go-dlm/dlm/api/dlm/v1/dlmv1connect"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/apiconv"
+	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
 // maxResponseBytes fits a listing of a million holders.
@@ -26,15 +27,23 @@ const maxResponseBytes = 256 << 20
 
 var clientOptions = connect.WithReadMaxBytes(maxResponseBytes)
 
-// node is a connection to one daemon.
+// connection is an HTTP/2 [http.ClientConn], or an http1Pool.
+type connection interface {
+	http.RoundTripper
+	io.Closer
+	Available() int
+}
+
+// node is a connection to one daemon, or to a proxy in front of some.
 type node struct {
 	addr, url string
 	token     func() string
-	conn      *http.ClientConn
+	timeout   time.Duration
+	conn      connection
 	steps     dlmv1connect.DriverServiceClient
 	locks     dlmv1connect.LockServiceClient
 	info      *dlmv1.InfoResponse
-	clock     atomic.Pointer[clockSample]
+	clocks    clocks
 
 	// Set when the node is selected.
 	since   time.Time
@@ -42,42 +51,103 @@ type node struct {
 	retire  context.CancelFunc
 }
 
-// clockSample is the node's time in its latest response.
-type clockSample struct {
-	node     *dlmv1.NodeTime
-	received time.Time
-}
-
-// dial connects to a target and asks for its state.
+// dial connects to a target and asks for its state. It uses HTTP/1.1 only if HTTP/2
+// is not available.
 func dial(ctx context.Context, t target, opts *Options) (*node, error) {
-	transport := &http.Transport{
-		DialContext: opts.Dial,
-		Protocols:   new(http.Protocols),
-		HTTP2:       &http.HTTP2Config{SendPingTimeout: opts.Timeout / 2, PingTimeout: opts.Timeout / 2, WriteByteTimeout: opts.Timeout},
-	}
-	transport.Protocols.SetHTTP2(true)
-	transport.Protocols.SetUnencryptedHTTP2(true)
-	_, port, _ := net.SplitHostPort(t.addr)
-	base := url.URL{Scheme: "http", Host: net.JoinHostPort(t.host, port)}
-	var config *tls.Config
-	if opts.TLSSource != nil {
-		config = opts.TLSSource().Clone()
-		config.ServerName = cmp.Or(config.ServerName, t.host)
-		base.Scheme, transport.TLSClientConfig = "https", config
-	}
-	conn, err := transport.NewClientConn(ctx, base.Scheme, t.addr)
+	n, config := newNode(t, opts), opts.tlsFor(t)
+	conn, err := dialHTTP2(ctx, t.addr, config, opts)
 	if err != nil {
 		return nil, &driver.UnreachableError{Err: err}
 	}
-	n := &node{addr: t.addr, url: base.String(), token: opts.TokenSource, conn: conn}
+	if conn != nil {
+		if err = n.greet(ctx, conn, 1); err == nil {
+			return n, nil
+		}
+		// Without TLS there is no negotiation, and a proxy just rejects HTTP/2.
+		if config != nil || isResponse(err) || ctx.Err() != nil {
+			return nil, handshakeError(err, config)
+		}
+	}
+	n = newNode(t, opts)
+	switch second := n.greet(ctx, newHTTP1Pool(t, opts), proxyGreetings); {
+	case second == nil:
+		return n, nil
+	case err == nil || isResponse(second) || ctx.Err() != nil:
+		err = second
+	}
+	return nil, handshakeError(err, config)
+}
+
+func newNode(t target, opts *Options) *node {
+	_, port, _ := net.SplitHostPort(t.addr)
+	base := url.URL{Scheme: "http", Host: net.JoinHostPort(t.host, port), Path: opts.Path}
+	if opts.TLSSource != nil {
+		base.Scheme = "https"
+	}
+	n := &node{addr: t.addr, url: base.String(), token: opts.TokenSource, timeout: opts.Timeout}
 	n.steps = dlmv1connect.NewDriverServiceClient(n, n.url, clientOptions)
 	n.locks = dlmv1connect.NewLockServiceClient(n, n.url, clientOptions)
-	if n.info, err = n.steps.Info(ctx, &dlmv1.InfoRequest{}); err != nil {
-		conn.Close()
-		return nil, handshakeError(err, config)
+	return n
+}
+
+// dialHTTP2 returns nil if the TLS handshake selects another protocol.
+func dialHTTP2(ctx context.Context, addr string, config *tls.Config, opts *Options) (*http.ClientConn, error) {
+	transport := &http.Transport{
+		DialContext:     opts.Dial,
+		TLSClientConfig: config,
+		Protocols:       new(http.Protocols),
+		HTTP2:           &http.HTTP2Config{SendPingTimeout: opts.Timeout / 2, PingTimeout: opts.Timeout / 2, WriteByteTimeout: opts.Timeout},
 	}
-	n.observe(n.info.Now)
-	return n, nil
+	if config == nil {
+		transport.Protocols.SetUnencryptedHTTP2(true)
+		return transport.NewClientConn(ctx, "http", addr)
+	}
+	transport.Protocols.SetHTTP1(true)
+	transport.Protocols.SetHTTP2(true)
+	var protocol string
+	trace := &httptrace.ClientTrace{TLSHandshakeDone: func(state tls.ConnectionState, _ error) { protocol = state.NegotiatedProtocol }}
+	conn, err := transport.NewClientConn(httptrace.WithClientTrace(ctx, trace), "https", addr)
+	if err == nil && protocol != "h2" {
+		conn.Close()
+		return nil, nil
+	}
+	return conn, err
+}
+
+// proxyGreetings allows for a proxy that sends a request to a frozen node.
+const proxyGreetings = 3
+
+// greet asks for the node's state, again after each quarter of the timeout, and takes
+// the first result. It closes the connection if that is an error.
+func (n *node) greet(ctx context.Context, conn connection, attempts int) error {
+	n.conn = conn
+	ctx, cancel := context.WithCancel(ctx)
+	var first sync.Once
+	var running sync.WaitGroup
+	var failure error
+	for attempt := 1; ; attempt++ {
+		running.Go(func() {
+			defer cancel()
+			info, err := n.steps.Info(ctx, &dlmv1.InfoRequest{})
+			first.Do(func() { n.info, failure = info, err })
+		})
+		if attempt == attempts || task.Sleep(ctx, n.timeout/4) != nil {
+			break
+		}
+	}
+	running.Wait()
+	cancel()
+	if failure != nil {
+		conn.Close()
+		return failure
+	}
+	n.clocks.observe(n.info.Now)
+	return nil
+}
+
+// isResponse reports whether an error came in an HTTP response.
+func isResponse(err error) bool {
+	return connect.IsWireError(err) || errors.As(err, new(*foreignResponseError))
 }
 
 // handshakeError names the likely cause. A TLS 1.3 server rejects a client
@@ -127,13 +197,4 @@ func (n *node) noteError(err error) {
 	if errors.Is(err, ErrUnauthenticated) || errors.Is(err, apiconv.ErrUnavailable) && time.Since(n.since) >= minTenure {
 		n.retire()
 	}
-}
-
-func (n *node) observe(now *dlmv1.NodeTime) { n.clock.Store(&clockSample{now, time.Now()}) }
-
-// after returns an instant on the node's clock that is at most d from now.
-func (n *node) after(d time.Duration) *dlmv1.NodeTime {
-	sample := n.clock.Load()
-	uptime := sample.node.GetUptime().AsDuration() + time.Since(sample.received) + d
-	return &dlmv1.NodeTime{Process: sample.node.GetProcess(), Uptime: durationpb.New(uptime)}
 }

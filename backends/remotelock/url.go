@@ -3,6 +3,7 @@ package remotelock
 import (
 	"cmp"
 	"context"
+	"strings"
 
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/driver"
@@ -26,9 +27,13 @@ func parseURL(text string, env dlmurl.Env) (*dlmurl.Store, error) {
 		u.Failf("the daemon has no user names; set DLM_AUTH_TOKEN or token_file")
 	}
 	if u.Prefix() != "" {
-		u.Failf("a %s:// URL has no path", u.Scheme)
+		u.RejectStrayAt()
+	}
+	if strings.ContainsAny(u.Path, ",&") {
+		u.Failf("write the path once, after all hosts and before the parameters, as in %s://a,b/dlm?timeout=5s", u.Scheme)
 	}
 	opts := &Options{
+		Path:        u.Path,
 		TokenSource: u.SecretSource("token", "DLM_AUTH_TOKEN"),
 		TLSSource:   u.TLSSource(u.Scheme == "dlms", "dlms", storeurl.TLSEnv{}),
 		Timeout:     u.Duration("timeout", minTimeout, maxTimeout),

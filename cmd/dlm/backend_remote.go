@@ -7,8 +7,9 @@ import (
 )
 
 func init() {
-	urlHelp["dlm"] = `  dlm://HOST[:PORT],...                                 dlms:// for TLS
+	urlHelp["dlm"] = `  dlm://HOST[:PORT],...[/PATH]                          dlms:// for TLS
       Nodes of dlm serve. A host may be an SRV name: _dlm._tcp.example.com.
+      PATH is that of a reverse proxy, not a prefix for keys.
       Parameters: token, token_file, timeout.
       Environment: DLM_AUTH_TOKEN.`
 }

@@ -35,6 +35,7 @@ func TestBrowser(t *testing.T) {
 	run("WaiterAndForcedRelease", waiterAndForcedRelease)
 	run("PagingAndOutage", pagingAndOutage)
 	run("DaemonSignIn", daemonSignIn)
+	run("BehindNginx", behindNginx)
 }
 
 func waiterAndForcedRelease(b browser) {

@@ -35,7 +35,7 @@ func (f fixture) browser() browser {
 	args := []string{
 		"--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
 		"--disable-component-update", "--disable-sync", "--disable-dev-shm-usage", "--window-size=1280,860",
-		"--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+		"--no-proxy-server", "--host-resolver-rules=MAP " + proxyName + " 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
 		"--remote-debugging-pipe", // Chromium then exits with its driver
 	}
 	if os.Geteuid() == 0 {
