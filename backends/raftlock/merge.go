@@ -41,7 +41,7 @@ func (n *Node) describeLeases() string {
 	case r == nil:
 		return "Only a leader reports leases."
 	case r.Lease > 0:
-		return fmt.Sprintf("This node has leases for another %v, and does not renew them.", (r.Lease + time.Second - 1).Truncate(time.Second))
+		return hasLeases + (r.Lease + time.Second - 1).Truncate(time.Second).String() + ", and does not renew them."
 	}
 	return noLeases
 }

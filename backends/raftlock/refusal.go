@@ -55,11 +55,12 @@ func (n *Node) setRefusal(r *refusal) {
 		return
 	}
 	n.refusal.store(r)
+	countsDown := old != nil && r != nil && strings.HasPrefix(old.leases, hasLeases) && strings.HasPrefix(r.leases, hasLeases)
 	switch {
 	case r == nil && old != errChecking:
 		n.cfg.Logger.Info("granting locks again")
 	case r == nil:
-	case old == nil || old.cause != r.cause || old.detail != r.detail || old.leases != r.leases && r.leases == noLeases:
+	case old == nil || old.cause != r.cause || old.detail != r.detail || old.leases != r.leases && !countsDown:
 		n.cfg.Logger.Error("refusing to grant locks", "reason", r)
 	}
 }
@@ -117,7 +118,7 @@ func (n *Node) problem() string {
 	if r := n.currentRefusal(); r != nil {
 		return strings.TrimPrefix(r.Error(), "raftlock: ")
 	}
-	if err, _ := n.joinErr.load(); err != nil {
+	if err, _ := n.joinErr.load(); err != nil && !n.Stats().HasLeader {
 		return "the node is waiting to join the cluster: " + err.Error()
 	}
 	return ""

@@ -16,7 +16,8 @@ import (
 // those clusters would grant the same key.
 
 const (
-	noLeases = "This node has no leases."
+	noLeases  = "This node has no leases."
+	hasLeases = "This node has leases for another "
 
 	mergeAdvice = "If a peer is listed by mistake, correct the peer list. Otherwise start all nodes with the same peers, " +
 		"and keep the data of only one cluster, the largest. On each other node, wait until its log or status reports no leases, " +

@@ -320,3 +320,17 @@ func (d *memDisk) clone(tb testing.TB) *memDisk {
 	must(tb, copied.SetUint64([]byte("CurrentTerm"), term))
 	return copied
 }
+
+// The other members need up to three heartbeat timeouts to miss their leader.
+func TestWipedMemberCreatesNoCluster(t *testing.T) {
+	withCluster(t, func(t *testing.T, c *testCluster) {
+		leader, _, _ := c.roles()
+		c.wipe(leader)
+		n := c.start(leader, withPeers())
+		if time.Sleep(3 * time.Second); n.Stats().ClusterID != "" {
+			t.Error("the node has created a cluster")
+		}
+		c.kill(leader)
+		wantVoters(t, c.start(leader), "n0 n1 n2")
+	})
+}

@@ -49,7 +49,7 @@ func (b *Backend) checkNode(p probe) driver.Finding {
 	addr, _ := netip.ParseAddrPort(p.addr)
 	switch props := apiconv.DecodeProperties(p.node.info.Properties); {
 	case !p.node.info.Available:
-		f.Detail, f.Fix = "The node has no leader or is shutting down.", "Run dlm cluster status."
+		f.Detail, f.Fix = "The node has no leader, refuses to grant locks or is shutting down.", "Run dlm cluster status."
 	case props.LivenessWindow != b.props.LivenessWindow:
 		f.Detail = fmt.Sprintf("The liveness window is %v here and %v on another node.", props.LivenessWindow, b.props.LivenessWindow)
 		f.Fix = "Give all nodes the same liveness window."

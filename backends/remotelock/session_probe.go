@@ -111,7 +111,8 @@ func checkOneCluster(probes []probe) error {
 			continue
 		}
 		if first = cmp.Or(first, p.node); first.info.ClusterId != p.node.info.ClusterId {
-			return apiconv.NotApplied(storeerr.Refused(fmt.Errorf("%s and %s belong to different clusters", first.addr, p.addr)))
+			return apiconv.NotApplied(storeerr.Refused(fmt.Errorf("%s and %s belong to different clusters; "+
+				"if they should be one, dlm cluster status on either alone says how to merge them", first.addr, p.addr)))
 		}
 	}
 	return nil

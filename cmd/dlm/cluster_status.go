@@ -23,6 +23,7 @@ type (
 		Waiters      int64        `json:"waiters"`
 		GrantsPaused int64        `json:"grants_paused_ms"`
 		Members      []memberJSON `json:"members"`
+		Problem      string       `json:"problem,omitempty"`
 	}
 	memberJSON struct {
 		ID        string `json:"id"`
@@ -39,7 +40,7 @@ func (c *clusterCLI) status() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "status",
-		Short: "Show the members; exit with 69 if there is no leader",
+		Short: "Show the members; exit with 69 if there is no leader or the node grants nothing",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return c.call(cmd, func(ctx context.Context, api clusterAPI) (string, error) {
@@ -52,8 +53,8 @@ func (c *clusterCLI) status() *cobra.Command {
 				} else {
 					err = writeClusterTable(c.Out, status)
 				}
-				if err == nil && status.LeaderId == "" {
-					return "", exitWith(exitStore, "the cluster has no leader")
+				if problem := statusProblem(status); err == nil && problem != "" {
+					return "", exitWith(exitStore, "%s", problem)
 				}
 				return "", output(err)
 			})
@@ -61,6 +62,16 @@ func (c *clusterCLI) status() *cobra.Command {
 	}
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print a JSON object")
 	return cmd
+}
+
+func statusProblem(s *dlmv1.StatusResponse) string {
+	switch {
+	case s.LeaderId != "":
+		return printable(s.Problem)
+	case s.Problem != "":
+		return "the cluster has no leader, and " + printable(s.Problem)
+	}
+	return "the cluster has no leader"
 }
 
 func memberRole(m *dlmv1.Member) string {
@@ -74,7 +85,7 @@ func memberRole(m *dlmv1.Member) string {
 }
 
 func clusterToJSON(s *dlmv1.StatusResponse) clusterJSON {
-	out := clusterJSON{s.ClusterId, s.LeaderId, s.Term, s.Locks, s.Waiters, s.GrantsPaused.AsDuration().Milliseconds(), []memberJSON{}}
+	out := clusterJSON{s.ClusterId, s.LeaderId, s.Term, s.Locks, s.Waiters, s.GrantsPaused.AsDuration().Milliseconds(), []memberJSON{}, s.Problem}
 	for _, m := range s.Members {
 		out.Members = append(out.Members, memberJSON{m.Id, m.Name, m.Address, memberRole(m), m.Reachable, m.Lag, m.Error})
 	}

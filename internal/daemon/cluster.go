@@ -20,7 +20,7 @@ type clusterService struct{ node *raftlock.Node }
 
 func (s clusterService) Role() (clusterID string, hasLeader, isLeader bool) {
 	stats := s.node.Stats()
-	return stats.ClusterID, stats.HasLeader, stats.Leader
+	return stats.ClusterID, stats.HasLeader && !stats.Refusing, stats.Leader
 }
 
 func (s clusterService) Ready(ctx context.Context) error { return s.node.Ready(ctx) }
@@ -48,7 +48,7 @@ func (s clusterService) Status(ctx context.Context, _ *dlmv1.StatusRequest) (*dl
 	return &dlmv1.StatusResponse{
 		ClusterId: status.ClusterID, NodeId: status.NodeID, LeaderId: status.LeaderID, Term: status.Term,
 		Members: apiconv.Map(status.Members, encodeMember), Locks: int64(status.Locks), Waiters: int64(status.Waiters),
-		GrantsPaused: durationpb.New(status.GrantsPaused),
+		GrantsPaused: durationpb.New(status.GrantsPaused), Problem: status.Problem,
 	}, err
 }
 

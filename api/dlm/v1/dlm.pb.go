@@ -1795,7 +1795,7 @@ type InfoResponse struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Properties *Properties            `protobuf:"bytes,1,opt,name=properties,proto3" json:"properties,omitempty"`
 	Now        *NodeTime              `protobuf:"bytes,2,opt,name=now,proto3" json:"now,omitempty"`
-	// False while the node drains or knows no leader.
+	// False while the node drains, knows no leader or refuses to grant locks.
 	Available bool `protobuf:"varint,3,opt,name=available,proto3" json:"available,omitempty"`
 	Leader    bool `protobuf:"varint,4,opt,name=leader,proto3" json:"leader,omitempty"`
 	// Empty if the node is not in a Raft cluster.
@@ -2937,12 +2937,14 @@ type StatusResponse struct {
 	// The node that responded.
 	NodeId string `protobuf:"bytes,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	// Empty if there is no leader.
-	LeaderId      string               `protobuf:"bytes,3,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
-	Term          uint64               `protobuf:"varint,4,opt,name=term,proto3" json:"term,omitempty"`
-	Members       []*Member            `protobuf:"bytes,5,rep,name=members,proto3" json:"members,omitempty"`
-	Locks         int64                `protobuf:"varint,6,opt,name=locks,proto3" json:"locks,omitempty"`
-	Waiters       int64                `protobuf:"varint,7,opt,name=waiters,proto3" json:"waiters,omitempty"`
-	GrantsPaused  *durationpb.Duration `protobuf:"bytes,8,opt,name=grants_paused,json=grantsPaused,proto3" json:"grants_paused,omitempty"`
+	LeaderId     string               `protobuf:"bytes,3,opt,name=leader_id,json=leaderId,proto3" json:"leader_id,omitempty"`
+	Term         uint64               `protobuf:"varint,4,opt,name=term,proto3" json:"term,omitempty"`
+	Members      []*Member            `protobuf:"bytes,5,rep,name=members,proto3" json:"members,omitempty"`
+	Locks        int64                `protobuf:"varint,6,opt,name=locks,proto3" json:"locks,omitempty"`
+	Waiters      int64                `protobuf:"varint,7,opt,name=waiters,proto3" json:"waiters,omitempty"`
+	GrantsPaused *durationpb.Duration `protobuf:"bytes,8,opt,name=grants_paused,json=grantsPaused,proto3" json:"grants_paused,omitempty"`
+	// Why the node refuses to grant locks or cannot join, and what to do.
+	Problem       string `protobuf:"bytes,9,opt,name=problem,proto3" json:"problem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3031,6 +3033,13 @@ func (x *StatusResponse) GetGrantsPaused() *durationpb.Duration {
 		return x.GrantsPaused
 	}
 	return nil
+}
+
+func (x *StatusResponse) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
 }
 
 type Member struct {
@@ -3830,7 +3839,7 @@ const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\x06server\x18\x03 \x01(\tR\x06server\x12\x16\n" +
 	"\x06detail\x18\x04 \x01(\tR\x06detail\x12\x10\n" +
 	"\x03fix\x18\x05 \x01(\tR\x03fix\"\x0f\n" +
-	"\rStatusRequest\"\x93\x02\n" +
+	"\rStatusRequest\"\xad\x02\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x17\n" +
@@ -3840,7 +3849,8 @@ const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\amembers\x18\x05 \x03(\v2\x0e.dlm.v1.MemberR\amembers\x12\x14\n" +
 	"\x05locks\x18\x06 \x01(\x03R\x05locks\x12\x18\n" +
 	"\awaiters\x18\a \x01(\x03R\awaiters\x12>\n" +
-	"\rgrants_paused\x18\b \x01(\v2\x19.google.protobuf.DurationR\fgrantsPaused\"\xd4\x01\n" +
+	"\rgrants_paused\x18\b \x01(\v2\x19.google.protobuf.DurationR\fgrantsPaused\x12\x18\n" +
+	"\aproblem\x18\t \x01(\tR\aproblem\"\xd4\x01\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +

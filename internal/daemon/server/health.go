@@ -32,11 +32,17 @@ func limitProbes(next http.Handler) http.Handler {
 	}), maxProbeBytes)
 }
 
+// publicError has a message for callers without credentials.
+type publicError interface {
+	error
+	Public() string
+}
+
 // ready probes the store. Concurrent callers share one probe, as they are not
-// authenticated. For the same reason the cause of a failure is only logged.
-func (s *Server) ready() bool {
-	if s.serving.Err() != nil {
-		return false
+// authenticated. For the same reason they see only a publicError.
+func (s *Server) ready() error {
+	if err := s.serving.Err(); err != nil {
+		return err
 	}
 	_, err, _ := s.probes.Do("", func() (any, error) {
 		err := s.probe()
@@ -45,7 +51,7 @@ func (s *Server) ready() bool {
 		}
 		return nil, err
 	})
-	return err == nil
+	return err
 }
 
 func (s *Server) probe() error {
@@ -62,8 +68,12 @@ func (s *Server) probe() error {
 }
 
 func (s *Server) serveReady(w http.ResponseWriter, _ *http.Request) {
-	if !s.ready() {
-		http.Error(w, "not ready; see the server's log", http.StatusServiceUnavailable)
+	if err := s.ready(); err != nil {
+		message := "not ready; see the server's log"
+		if public, ok := errors.AsType[publicError](err); ok {
+			message += "\n" + public.Public()
+		}
+		http.Error(w, message, http.StatusServiceUnavailable)
 		return
 	}
 	fmt.Fprintln(w, "ok")
@@ -76,7 +86,7 @@ func (s healthService) Check(_ context.Context, req *grpchealth.CheckRequest) (*
 	switch {
 	case req.Service != "" && !slices.Contains(services, req.Service):
 		return nil, connect.NewError(connect.CodeNotFound, errors.New("unknown service"))
-	case s.ready():
+	case s.ready() == nil:
 		return &grpchealth.CheckResponse{Status: grpchealth.StatusServing}, nil
 	}
 	return &grpchealth.CheckResponse{Status: grpchealth.StatusNotServing}, nil
