@@ -1,6 +1,11 @@
 # Untested: this image has not been built.
 #
 #   docker build -f packaging/Dockerfile -t dlm .
+#
+# By default the node listens only inside the container. Set DLM_SERVE_CLIENTS_FILE,
+# DLM_SERVE_TLS_CERT and DLM_SERVE_TLS_KEY to serve other hosts. Name the volume: a
+# container on a new one forgets the locks. For development, without authentication:
+#
 #   docker run -v dlm:/var/lib/dlm -p 127.0.0.1:7420:7420 dlm serve --insecure-listen --allowed-hosts localhost
 FROM golang:1.26 AS build
 WORKDIR /src
@@ -17,4 +22,4 @@ ENV DLM_SERVE_LISTEN=:7420 STATE_DIRECTORY=/var/lib/dlm
 VOLUME /var/lib/dlm
 EXPOSE 7420 7421
 ENTRYPOINT ["dlm"]
-CMD ["serve"]
+CMD ["serve", "--loopback-fallback"]

@@ -1,22 +1,27 @@
 # Settings of `dlm serve`. The keys are its flags: see `dlm serve --help`.
 # Validate with: dlm serve --config /etc/dlm/dlm.yaml --check
+#
+# As it stands, this file starts a single node. Hosts that start with it do NOT share
+# their locks. For a cluster, set the peers below BEFORE the first start on any host,
+# or replace this file with one that `dlm cluster init` writes.
 
 listen: 127.0.0.1:7420
 data-dir: /var/lib/dlm/raft
 
-# Required to listen beyond loopback:
-# tls-cert: /etc/dlm/server.crt
-# tls-key: /etc/dlm/server.key
-# clients-file: /etc/dlm/clients.yaml
-
-# For a cluster, set these before the first start. All nodes get the same peers.
+# All nodes of a cluster get the same peers, and their own name and peer-listen.
+# name: n1
 # peer-listen: 10.0.0.1:7421
 # peers: ["10.0.0.1:7421", "10.0.0.2:7421", "10.0.0.3:7421"]
 # peer-cert: /etc/dlm/peer.crt
 # peer-key: /etc/dlm/peer.key
 # peer-ca: /etc/dlm/ca.crt
 
+# Required to listen beyond loopback:
+# tls-cert: /etc/dlm/server.crt
+# tls-key: /etc/dlm/server.key
+# clients-file: /etc/dlm/clients.yaml
+
 # A restore from a backup pauses grants for this long.
-# max-ttl: 24h
+# max-ttl: 1d
 
 # audit-log: /var/log/dlm/audit.log

@@ -1,10 +1,19 @@
 # Three nodes on Kubernetes. Untested: this has not been applied to a cluster.
 #
 # Set the image to one built from packaging/Dockerfile, and create a Secret "dlm":
-#   server.crt, server.key  for the DNS name dlm.NAMESPACE.svc
+#   server.crt, server.key  for the DNS name dlm-client.NAMESPACE.svc
 #   peer.crt, peer.key      for the DNS name dlm-peer, as server and as client
 #   ca.crt, clients.yaml
-# Clients use dlms://dlm.NAMESPACE.svc?ca=ca.crt
+# Clients use dlms://dlm-client.NAMESPACE.svc?ca=ca.crt
+apiVersion: v1
+kind: Service
+metadata:
+  name: dlm-client # only ready pods
+spec:
+  selector: {app: dlm}
+  ports:
+    - {name: dlm, port: 7420}
+---
 apiVersion: v1
 kind: Service
 metadata:

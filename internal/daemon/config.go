@@ -35,6 +35,7 @@ type Config struct {
 	clientsFile                string
 	allowedHosts               []string
 	noUI, uiAllowForce         bool
+	loopbackFallback           bool
 	insecureListen             bool
 	peerCert, peerKey, peerCA  string
 	peerName, restoreFile      string
@@ -47,6 +48,7 @@ type Config struct {
 	raftFlags                  *pflag.FlagSet // those that do not apply to --store
 
 	// Set by Load.
+	confined bool      // by loopback-fallback
 	location *location // nil if the data is at an absolute path or on a server
 	store    *dlmurl.Store
 	auth     *access.Authenticator
@@ -64,6 +66,7 @@ func NewConfig() *Config {
 	c.defineRaftFlags(c.raftFlags)
 	f.AddFlagSet(c.raftFlags)
 	c.defineSecurityFlags(f)
+	f.BoolVar(&c.loopbackFallback, "loopback-fallback", false, "without TLS and authentication, listen on loopback instead of failing")
 	f.BoolVar(&c.noUI, "no-ui", false, "do not serve the web dashboard")
 	f.BoolVar(&c.uiAllowForce, "ui-allow-force", false, "allow forced releases from the dashboard")
 	c.defineLimitFlags(f)

@@ -63,6 +63,10 @@ func (d *daemon) serve(ctx context.Context, srv *server.Server, listener net.Lis
 	go func() { stopped <- srv.Serve(listener) }()
 	d.api.Logger.Info("serving", "addr", listener.Addr().String(), "store", d.describeStore(),
 		"tls", d.tls != nil, "authentication", d.auth.Enabled())
+	if d.confined {
+		d.api.Logger.Warn("listening only on loopback; for other hosts, set clients-file, tls-cert and tls-key, or insecure-listen")
+	}
+	defer d.reportToSystemd(ctx, srv.Probe)()
 	return d.wait(ctx, stopped, reload)
 }
 

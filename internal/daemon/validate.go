@@ -67,6 +67,10 @@ func (c *Config) checkListen() []error {
 	if host == "localhost" || net.ParseIP(host).IsLoopback() || c.insecureListen || c.clientsFile != "" && c.tlsCert != "" {
 		return nil
 	}
+	if c.loopbackFallback && c.clientsFile == "" && c.tlsCert == "" {
+		c.listen, c.confined = net.JoinHostPort("127.0.0.1", port), true
+		return nil
+	}
 	return []error{fmt.Errorf("listen is %q, beyond loopback: set clients-file, tls-cert and tls-key, or insecure-listen", c.listen)}
 }
 

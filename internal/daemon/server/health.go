@@ -45,7 +45,7 @@ func (s *Server) ready() error {
 		return err
 	}
 	_, err, _ := s.probes.Do("", func() (any, error) {
-		err := s.probe()
+		err := s.Probe(s.serving)
 		if err != nil {
 			s.cfg.Logger.Warn("not ready", "error", err)
 		}
@@ -54,8 +54,9 @@ func (s *Server) ready() error {
 	return err
 }
 
-func (s *Server) probe() error {
-	ctx, cancel := context.WithTimeout(s.serving, readyTimeout)
+// Probe reports why the node cannot serve requests.
+func (s *Server) Probe(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
 	if s.cfg.Cluster != nil {
 		return s.cfg.Cluster.Ready(ctx)
