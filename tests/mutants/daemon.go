@@ -25,6 +25,20 @@ var daemonMutants = []mutant{
 		pkg:  "./internal/daemon", test: "^TestRestartFindsItsDataOrRefuses$",
 	},
 	{
+		name: "daemon/rebinding-through-a-proxy",
+		file: "internal/daemon/server/origin.go",
+		old:  `"://"); origin != ""`,
+		new:  `"://"); origin == "*"`,
+		pkg:  "./internal/daemon/server", test: "^TestWebPagesAreRefusedBehindAProxy$",
+	},
+	{
+		name: "daemon/deadline-only-for-the-last-process",
+		file: "backends/remotelock/session_clock.go",
+		old:  "return instants[0], instants[1:]",
+		new:  "return instants[0], nil",
+		pkg:  "./backends/remotelock", test: "^TestDeadlineHoldsOnEveryKnownProcess$",
+	},
+	{
 		name: "daemon/prefix-matches-anywhere",
 		file: "internal/policy/policy.go",
 		old:  "strings.HasPrefix(key, prefix)",
