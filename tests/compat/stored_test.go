@@ -3,26 +3,17 @@
 package compat_test
 
 import (
-	"bytes"
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"io"
-	"net/http"
 	"path/filepath"
 	"reflect"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/go-dlm/dlm"
-	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
-	"github.com/go-dlm/dlm/api/dlm/v1/dlmv1connect"
 	"github.com/go-dlm/dlm/driver"
-	"github.com/go-dlm/dlm/internal/apiconv"
 )
 
 // patientWaiters keeps tickets that nobody polls.
@@ -46,7 +37,7 @@ func passData(t *testing.T, writer, reader string) {
 	first, second := nodes[0], nodes[1]
 	first.start(writer, patientWaiters).WaitReady()
 	inSnapshot := populate(first, "snapshot/")
-	fillLog(first)
+	first.FillLog(18) // in more entries than a compaction keeps
 	inLog := populate(first, "log/")
 	want, last := locks(first), nextToken(first)
 	for _, client := range []string{writer, reader} {
@@ -117,36 +108,6 @@ func (q queue) expectHandOver(n *node) {
 	if err != nil || len(info.Holders) != 1 || info.Holders[0].Owner != q.next || info.Holders[0].Token <= q.holder.Token {
 		n.t.Fatalf("after a release: %+v, %v; want a grant to %s", info, err, q.next)
 	}
-}
-
-// fillLog renews locks that do not exist until the node has a snapshot. The entries
-// are small enough that there are more than a compaction keeps. It sends raw requests,
-// which cost far less under the race detector.
-func fillLog(n *node) {
-	lease := apiconv.EncodeLease(driver.Lease{Key: strings.Repeat("k", 500), Owner: strings.Repeat("o", 250), Token: 1, TTL: time.Hour})
-	body, err := proto.Marshal(&dlmv1.BatchRequest{Steps: slices.Repeat([]*dlmv1.Step{{Op: &dlmv1.Step_Extend{Extend: lease}}}, 18)})
-	must(n.t, err)
-	transport := &http.Transport{DisableCompression: true}
-	defer transport.CloseIdleConnections()
-	url := "http://" + n.Addr() + dlmv1connect.DriverServiceBatchProcedure
-	for sent := 0; !hasSnapshot(n); sent += len(body) {
-		req, err := http.NewRequestWithContext(n.t.Context(), http.MethodPost, url, bytes.NewReader(body))
-		must(n.t, err)
-		req.Header.Set("Content-Type", "application/proto")
-		res, err := transport.RoundTrip(req)
-		must(n.t, err)
-		_, err = io.Copy(io.Discard, res.Body)
-		must(n.t, errors.Join(err, res.Body.Close()))
-		if res.StatusCode != http.StatusOK || sent > 128<<20 {
-			n.t.Fatalf("no snapshot after %d bytes; the last response is %s", sent, res.Status)
-		}
-	}
-}
-
-func hasSnapshot(n *node) bool {
-	dirs, err := filepath.Glob(filepath.Join(n.DataDir(), "snapshots", "*[0-9]")) // unfinished ones end in .tmp
-	must(n.t, err)
-	return len(dirs) > 0
 }
 
 // locks lists all keys, without the times that pass.

@@ -66,7 +66,7 @@ func TestChaos(t *testing.T) {
 	}
 	stop()
 	verifytest.Finish(t, c.run)
-	c.verifyLedger()
+	verifyLedger(t, &c.ledger, c.nodes...)
 	t.Logf("%d long-lived grants", c.ledger.Len())
 }
 
@@ -97,15 +97,15 @@ func (c *chaos) startLedger() (stop func()) {
 }
 
 // verifyLedger waits out an election, which a stall can start at any time.
-func (c *chaos) verifyLedger() {
-	b := connect(c.t, c.nodes...)
+func verifyLedger(t *testing.T, ledger *verifytest.Ledger, nodes ...*servers.DLM) {
+	b := connect(t, nodes...)
 	var err error
-	servers.Until(c.t, "the cluster lists its locks", func() bool {
-		err = c.ledger.Verify(c.t.Context(), b)
+	servers.Until(t, "the cluster lists its locks", func() bool {
+		err = ledger.Verify(t.Context(), b)
 		return !errors.Is(err, apiconv.ErrUnavailable)
 	})
 	if err != nil {
-		c.t.Error(err)
+		t.Error(err)
 	}
 }
 

@@ -3,6 +3,7 @@ package servers
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -70,10 +71,35 @@ func (s DLMStatus) Leads() bool { return s.LeaderID != "" && s.LeaderID == s.Nod
 func (d *DLM) Status() (status DLMStatus) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*askPatience) // the node polls the members
 	defer cancel()
-	header := http.Header{"Content-Type": {"application/json"}}
-	body, err := d.request(ctx, http.MethodPost, "/dlm.v1.ClusterService/Status", header, strings.NewReader("{}"))
+	body, err := d.call(ctx, "ClusterService/Status", "{}")
 	if err != nil || json.Unmarshal(body, &status) != nil {
 		return DLMStatus{}
 	}
 	return status
+}
+
+func (d *DLM) call(ctx context.Context, method, body string) ([]byte, error) {
+	header := http.Header{"Content-Type": {"application/json"}, "Accept-Encoding": {"identity"}}
+	return d.request(ctx, http.MethodPost, "/dlm.v1."+method, header, strings.NewReader(body))
+}
+
+// FillLog renews locks that do not exist until the node has written a new snapshot.
+// Each entry has up to 256 renewals of about 750 bytes.
+func (d *DLM) FillLog(renewals int) {
+	d.tb.Helper()
+	snapshots := func() []string {
+		dirs, _ := filepath.Glob(filepath.Join(d.DataDir(), "snapshots", "*[0-9]")) // unfinished ones end in .tmp
+		return dirs
+	}
+	step := fmt.Sprintf(`{"extend": {"key": %q, "owner": %q, "token": 1, "ttl": "1s"}}`, strings.Repeat("k", 500), strings.Repeat("o", 250))
+	body, before := `{"steps": [`+strings.Repeat(step+",", renewals-1)+step+"]}", snapshots()
+	err := poll(5*changePatience, func(ctx context.Context) (err error) {
+		for err == nil && slices.Equal(snapshots(), before) {
+			_, err = d.call(ctx, "DriverService/Batch", body)
+		}
+		return err
+	})
+	if err != nil {
+		d.tb.Fatalf("servers: filling the log of dlm on %s: %v", d.Addr(), err)
+	}
 }
