@@ -29,7 +29,7 @@ func (s *Server) MountDashboard(cfg dashboard.Config, allowForce bool) {
 	toAssets := redirectTo(strings.TrimPrefix(dashboard.AssetsPath, "/"))
 	s.mux.Handle("GET /{$}", toAssets)
 	s.mux.Handle("GET "+strings.TrimSuffix(dashboard.AssetsPath, "/"), toAssets)
-	s.mux.Handle(dashboard.AssetsPath, dashboard.Assets())
+	s.mux.Handle(dashboard.AssetsPath, limitAnonymous(maxRequests, "downloads", dashboard.Assets()))
 	s.Handle(dashboard.APIPath, access.Read, d.API())
 }
 

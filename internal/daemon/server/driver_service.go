@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"golang.org/x/sync/semaphore"
 
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 	"github.com/go-dlm/dlm/driver"
@@ -46,36 +47,67 @@ func (s driverService) Batch(ctx context.Context, req *dlmv1.BatchRequest) (*dlm
 	ctx, cancel := context.WithTimeout(ctx, clock.timeout(req, maxBatchTime))
 	defer cancel()
 
-	results := make([]*dlmv1.StepResult, len(req.Steps))
-	slots := s.budgets.of(access.FromContext(ctx)).steps
-	var running sync.WaitGroup
-	var renewals []int
-	for i, step := range req.Steps {
-		switch {
-		case step.GetExtend() != nil && ctx.Err() == nil:
-			renewals = append(renewals, i)
-		case slots.Acquire(ctx, 1) != nil:
-			results[i] = stepResult(nil, errExpired)
-		default:
-			running.Go(func() {
-				defer slots.Release(1)
-				results[i] = stepResult(s.runStep(ctx, step, req.LivenessWindow.AsDuration()))
-			})
-		}
-	}
-	batch := apiconv.Map(renewals, func(i int) driver.Renewal {
-		return driver.Renewal{Lease: apiconv.DecodeLease(req.Steps[i].GetExtend())}
-	})
-	s.store.extend(ctx, batch)
-	for j, i := range renewals {
-		results[i] = stepResult([]driver.Lease{batch[j].Lease}, batch[j].Err)
-	}
-	running.Wait()
-	res := &dlmv1.BatchResponse{Results: results, Now: clock.now()}
+	res := &dlmv1.BatchResponse{Results: s.runSteps(ctx, req), Now: clock.now()}
 	if s.cfg.Cluster != nil {
 		res.ClusterId, _, _ = s.cfg.Cluster.Role()
 	}
 	return res, nil
+}
+
+// runSteps runs a batch. Its renewals and releases do not wait for acquisitions to start.
+func (s driverService) runSteps(ctx context.Context, req *dlmv1.BatchRequest) []*dlmv1.StepResult {
+	results := make([]*dlmv1.StepResult, len(req.Steps))
+	var renewals, releases, acquisitions []int
+	for i, step := range req.Steps {
+		switch {
+		case ctx.Err() != nil:
+			results[i] = stepResult(nil, errExpired)
+		case step.GetExtend() != nil:
+			renewals = append(renewals, i)
+		case step.GetRelease() != nil || step.GetDowngrade() != nil:
+			releases = append(releases, i)
+		default:
+			acquisitions = append(acquisitions, i)
+		}
+	}
+	e := exchangeOf(ctx)
+	if len(acquisitions) > 0 && !e.moveTo(e.budget.acquiring, maxRequests) {
+		for _, i := range acquisitions {
+			results[i] = stepResult(nil, errNoRoom)
+		}
+		acquisitions = nil
+	}
+	var running sync.WaitGroup
+	start := func(steps []int, slots *semaphore.Weighted) {
+		for _, i := range steps {
+			if slots.Acquire(ctx, 1) != nil {
+				results[i] = stepResult(nil, errExpired)
+				continue
+			}
+			running.Go(func() {
+				defer slots.Release(1)
+				results[i] = stepResult(s.runStep(ctx, req.Steps[i], req.LivenessWindow.AsDuration()))
+			})
+		}
+	}
+	if len(renewals) > 0 {
+		running.Go(func() { s.renew(ctx, req.Steps, renewals, results) })
+	}
+	start(releases, e.budget.releases)
+	start(acquisitions, e.budget.acquisitions)
+	running.Wait()
+	return results
+}
+
+// renew sets the results of the steps at these indexes.
+func (s driverService) renew(ctx context.Context, steps []*dlmv1.Step, indexes []int, results []*dlmv1.StepResult) {
+	batch := apiconv.Map(indexes, func(i int) driver.Renewal {
+		return driver.Renewal{Lease: apiconv.DecodeLease(steps[i].GetExtend())}
+	})
+	s.store.extend(ctx, batch)
+	for j, i := range indexes {
+		results[i] = stepResult([]driver.Lease{batch[j].Lease}, batch[j].Err)
+	}
 }
 
 func stepResult(leases []driver.Lease, err error) *dlmv1.StepResult {

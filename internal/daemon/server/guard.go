@@ -5,47 +5,14 @@ import (
 	"errors"
 	"net/http"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"connectrpc.com/connect"
-	"golang.org/x/sync/semaphore"
 
 	"github.com/go-dlm/dlm/api/dlm/v1/dlmv1connect"
 	"github.com/go-dlm/dlm/internal/apiconv"
 	"github.com/go-dlm/dlm/internal/daemon/access"
 )
-
-// Per-client limits on work in progress.
-const (
-	maxRequests = 1024 // excluding streams and waiting calls
-	maxSteps    = 2048 // steps beyond it wait; renewals are exempt
-)
-
-// budget counts one client's work in progress.
-type budget struct {
-	requests, waits, streams atomic.Int64
-	steps                    *semaphore.Weighted
-}
-
-// budgets are indexed by client name, so they survive a reload.
-type budgets struct {
-	mu     sync.Mutex
-	byName map[string]*budget
-}
-
-func (b *budgets) of(c *access.Client) *budget {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.byName == nil {
-		b.byName = make(map[string]*budget)
-	}
-	if b.byName[c.Name] == nil {
-		b.byName[c.Name] = &budget{steps: semaphore.NewWeighted(maxSteps)}
-	}
-	return b.byName[c.Name]
-}
 
 // guard admits a request before its body is read.
 func (s *Server) guard(next http.Handler) http.Handler {
@@ -55,24 +22,36 @@ func (s *Server) guard(next http.Handler) http.Handler {
 			s.reject(w, r, err)
 			return
 		}
-		b := s.budgets.of(client)
-		count, limit, sentinel, what := &b.requests, maxRequests, apiconv.ErrRateLimited, "requests in progress"
+		e := newExchange(w, r)
+		e.budget = s.budgets.of(client)
+		p, limit, sentinel, what := e.budget.poolFor(r), maxRequests, apiconv.ErrRateLimited, "requests in progress"
 		switch r.URL.Path {
 		case dlmv1connect.LockServiceAcquireProcedure:
-			count, limit, sentinel, what = &b.waits, client.MaxWaiters, apiconv.ErrQuotaExceeded, "waiters (max-waiters)"
+			limit, sentinel, what = client.MaxWaiters, apiconv.ErrQuotaExceeded, "waiters (max-waiters)"
 			prepareLongCall(w, r)
 		case dlmv1connect.DriverServiceListenProcedure:
-			count, limit, sentinel, what = &b.streams, client.MaxStreams, apiconv.ErrQuotaExceeded, "streams (max-streams)"
+			limit, sentinel, what, e.stream = client.MaxStreams, apiconv.ErrQuotaExceeded, "streams (max-streams)", true
 			prepareLongCall(w, r)
 		case dlmv1connect.ClusterServiceSnapshotProcedure, dlmv1connect.ClusterServiceAddMemberProcedure:
 			prepareLongCall(w, r)
 		}
-		defer count.Add(-1)
-		if count.Add(1) > int64(limit) {
+		if !p.enter(&e.slot, limit) {
 			s.reject(w, r, apiconv.Refusef(sentinel, "client %q has %d %s", client.Name, limit, what))
 			return
 		}
-		next.ServeHTTP(w, r.WithContext(access.NewContext(r.Context(), client)))
+		e.serve(access.NewContext(r.Context(), client), next, r)
+	})
+}
+
+// limitAnonymous bounds the requests in progress of callers that need no credentials.
+func limitAnonymous(limit int, what string, next http.Handler) http.Handler {
+	p := newPool(stallGrace)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if e := newExchange(w, r); p.enter(&e.slot, limit) {
+			e.serve(r.Context(), next, r)
+		} else {
+			http.Error(w, "too many "+what+" in progress", http.StatusTooManyRequests)
+		}
 	})
 }
 

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
-	"sync/atomic"
 
 	"connectrpc.com/connect"
 	"connectrpc.com/grpchealth"
@@ -21,15 +20,7 @@ const (
 
 // limitProbes bounds the memory that callers without credentials can occupy.
 func limitProbes(next http.Handler) http.Handler {
-	var running atomic.Int64
-	return http.MaxBytesHandler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		defer running.Add(-1)
-		if running.Add(1) > maxProbes {
-			http.Error(w, "too many probes in progress", http.StatusTooManyRequests)
-			return
-		}
-		next.ServeHTTP(w, r)
-	}), maxProbeBytes)
+	return http.MaxBytesHandler(limitAnonymous(maxProbes, "probes", next), maxProbeBytes)
 }
 
 // publicError has a message for callers without credentials.

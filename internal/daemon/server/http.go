@@ -40,6 +40,7 @@ func (s *Server) newHTTPServer() *http.Server {
 		WriteTimeout:   writeTimeout,
 		IdleTimeout:    idleTimeout,
 		ConnState:      s.trackConnection,
+		ConnContext:    withConn,
 		ErrorLog:       slog.NewLogLogger(s.cfg.Logger.Handler(), slog.LevelWarn),
 	}
 }

@@ -13,7 +13,10 @@ import (
 
 const (
 	// maxBacklog is how many events a subscriber may leave unread.
-	maxBacklog       = 4096
+	maxBacklog = 4096
+	// Beyond maxTotalBacklog in all, each subscriber may leave only minBacklog.
+	maxTotalBacklog, minBacklog = 1 << 16, 16
+
 	resubscribePause = 200 * time.Millisecond
 )
 
@@ -25,6 +28,7 @@ type hub struct {
 
 	mu          sync.Mutex
 	up          bool
+	backlog     int // of all subscribers
 	subscribers map[string]*subscriber
 }
 
@@ -71,10 +75,10 @@ func (h *hub) dispatch(e driver.Event) {
 	if e.Kind == driver.EventUp {
 		h.up = true
 		for _, s := range h.subscribers {
-			s.deliver(e)
+			h.deliver(s, e)
 		}
 	} else if s := h.subscribers[manager]; s != nil {
-		s.deliver(e)
+		h.deliver(s, e)
 	}
 }
 
@@ -89,11 +93,12 @@ func (h *hub) subscribe(manager string) (s *subscriber, cancel func()) {
 	s = &subscriber{ready: make(chan struct{}, 1)}
 	h.subscribers[manager] = s
 	if h.up {
-		s.deliver(driver.Event{Kind: driver.EventUp})
+		h.deliver(s, driver.Event{Kind: driver.EventUp})
 	}
 	return s, func() {
 		h.mu.Lock()
 		defer h.mu.Unlock()
+		s.events, h.backlog = nil, h.backlog-len(s.events)
 		if h.subscribers[manager] == s {
 			delete(h.subscribers, manager)
 		}
@@ -108,7 +113,7 @@ func (h *hub) take(s *subscriber) (events []driver.Event, missed bool) {
 	case <-s.ready:
 	default:
 	}
-	events, s.events = s.events, nil
+	events, s.events, h.backlog = s.events, nil, h.backlog-len(s.events)
 	return events, s.missed
 }
 
@@ -118,12 +123,13 @@ func (h *hub) isUp() bool {
 	return h.up
 }
 
-func (s *subscriber) deliver(e driver.Event) {
-	if len(s.events) == maxBacklog {
+func (h *hub) deliver(s *subscriber, e driver.Event) {
+	if len(s.events) == maxBacklog || len(s.events) >= minBacklog && h.backlog >= maxTotalBacklog {
 		s.interrupt()
 		return
 	}
 	s.events = append(s.events, e)
+	h.backlog++
 	s.signal()
 }
 

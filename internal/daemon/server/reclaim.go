@@ -28,18 +28,30 @@ func (s *store) reserve(ctx context.Context, client *access.Client, req driver.R
 	}
 }
 
-// reclaim reports whether it found locks that the store no longer has.
-func (s *store) reclaim(ctx context.Context, client *access.Client) (found bool) {
+// reclaim reports whether it found locks that the store no longer has. A client's
+// requests share one attempt, because reading a key with many holders is costly.
+func (s *store) reclaim(ctx context.Context, client *access.Client) bool {
+	select {
+	case result := <-s.reclaims.DoChan(client.Name, func() (any, error) { return s.verifySample(ctx, client), nil }):
+		return result.Val.(bool)
+	case <-ctx.Done():
+		return false
+	}
+}
+
+func (s *store) verifySample(ctx context.Context, client *access.Client) (found bool) {
 	inspector, ok := driver.As[driver.Inspector](s.backend)
 	since, sample := s.ledger.sequence.Load(), s.ledger.sample(client)
 	if !ok || len(sample) == 0 {
 		return false
 	}
-	for _, id := range sample {
-		info, err := inspector.Inspect(ctx, id.key)
-		if err == nil && !slices.ContainsFunc(info.Holders, func(h driver.HolderInfo) bool { return h.Owner == id.owner }) {
-			s.ledger.released(id, since)
-			found = true
+	for key, owners := range sample {
+		info, err := inspector.Inspect(ctx, key)
+		for _, owner := range owners {
+			if err == nil && !slices.ContainsFunc(info.Holders, func(h driver.HolderInfo) bool { return h.Owner == owner }) {
+				s.ledger.released(claimID{key, owner}, since)
+				found = true
+			}
 		}
 	}
 	if !found {
@@ -48,20 +60,23 @@ func (s *store) reclaim(ctx context.Context, client *access.Client) (found bool)
 	return found
 }
 
-// sample returns a few arbitrary grants of a client that has no room for a lock.
-func (l *ledger) sample(client *access.Client) (ids []claimID) {
+// sample returns a few arbitrary grants of a client that has no room for a lock,
+// as owners by key.
+func (l *ledger) sample(client *access.Client) map[string][]string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	a := l.accountOf(client)
 	if a.locks < client.MaxLocks && l.total.locks < l.limits.MaxLocks || time.Now().Before(a.nextSample) {
 		return nil
 	}
+	owners, left := make(map[string][]string), reclaimSample
 	for c := range a.grants {
-		if ids = append(ids, c.id); len(ids) == reclaimSample {
+		owners[c.id.key] = append(owners[c.id.key], c.id.owner)
+		if left--; left == 0 {
 			break
 		}
 	}
-	return ids
+	return owners
 }
 
 func (l *ledger) pauseSampling(client *access.Client) {

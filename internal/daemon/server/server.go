@@ -147,13 +147,13 @@ func (s *Server) routes() {
 	mount(dlmv1connect.NewDriverServiceHandler(driverService{s}, options))
 	var cluster dlmv1connect.ClusterServiceHandler = dlmv1connect.UnimplementedClusterServiceHandler{}
 	if s.cfg.Cluster != nil {
-		cluster = s.cfg.Cluster
+		cluster = serialSnapshots{s.cfg.Cluster}
 	}
 	mount(dlmv1connect.NewClusterServiceHandler(cluster, options))
 	reflector := grpcreflect.NewStaticReflector(services...)
 	mount(grpcreflect.NewHandlerV1(reflector, options))
 	mount(grpcreflect.NewHandlerV1Alpha(reflector, options))
-	s.Handle("GET /metrics", access.Read, promhttp.HandlerFor(s.cfg.Registry, promhttp.HandlerOpts{}))
+	s.Handle("GET /metrics", access.Read, s.withCost(metricsCost, promhttp.HandlerFor(s.cfg.Registry, promhttp.HandlerOpts{})))
 
 	// Probes need no credentials.
 	path, health := grpchealth.NewHandler(healthService{s}, options, connect.WithReadMaxBytes(maxProbeBytes))

@@ -9,6 +9,8 @@ import (
 	"fmt"
 	"time"
 
+	"golang.org/x/sync/singleflight"
+
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/apiconv"
 	"github.com/go-dlm/dlm/internal/daemon/access"
@@ -23,6 +25,8 @@ type store struct {
 	ledger  *ledger
 	hub     *hub
 	metrics *metrics
+
+	reclaims singleflight.Group // by client name
 }
 
 func (s *store) unsupported(feature string) error {

@@ -18,9 +18,15 @@ func (s *store) inspect(ctx context.Context, key string) (_ driver.KeyInfo, err 
 	if err := cmp.Or(client.Authorize(access.Read, key), client.Charge(), err); err != nil {
 		return driver.KeyInfo{}, err
 	}
-	info, err := inspector.Inspect(ctx, key)
-	unbindInfo(client, info)
-	return info, err
+	infos, err := readWithinBudget(ctx, func() ([]driver.KeyInfo, error) {
+		info, err := inspector.Inspect(ctx, key)
+		return []driver.KeyInfo{info}, err
+	})
+	if err != nil {
+		return driver.KeyInfo{}, err
+	}
+	unbindInfo(client, infos[0])
+	return infos[0], nil
 }
 
 // list leaves out the keys that the client may not use.
@@ -34,7 +40,17 @@ func (s *store) list(ctx context.Context, prefix, after string, limit int) (info
 	); err != nil {
 		return nil, err
 	}
-	for _, scope := range client.Scope(prefix) {
+	infos, err = readWithinBudget(ctx, func() ([]driver.KeyInfo, error) {
+		return listScopes(ctx, inspector, client.Scope(prefix), after, limit)
+	})
+	for _, info := range infos {
+		unbindInfo(client, info)
+	}
+	return infos, err
+}
+
+func listScopes(ctx context.Context, inspector driver.Inspector, scopes []string, after string, limit int) (infos []driver.KeyInfo, _ error) {
+	for _, scope := range scopes {
 		page, err := inspector.List(ctx, scope, after, limit-len(infos))
 		if err != nil {
 			return nil, err
@@ -42,9 +58,6 @@ func (s *store) list(ctx context.Context, prefix, after string, limit int) (info
 		if infos = append(infos, page...); len(infos) >= limit {
 			break
 		}
-	}
-	for _, info := range infos {
-		unbindInfo(client, info)
 	}
 	return infos, nil
 }
