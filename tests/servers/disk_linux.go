@@ -3,6 +3,7 @@ package servers
 import (
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
 	"runtime"
 	"sync"
@@ -28,8 +29,7 @@ type seccompResponse struct {
 // The thread lives as long as the child, whose Pdeathsig refers to it.
 func (d *Disk) start(cmd *exec.Cmd) error {
 	started := make(chan error, 1)
-	go func() {
-		runtime.LockOSThread() // for good, as a filter cannot be removed
+	goOnSpareThread(func() { // a filter cannot be removed
 		listener, err := interceptSyncs()
 		if err != nil {
 			started <- fmt.Errorf("servers: installing a seccomp filter: %w", err)
@@ -48,8 +48,27 @@ func (d *Disk) start(cmd *exec.Cmd) error {
 		defer unix.Close(child)
 		started <- nil
 		d.delaySyncs(listener, child)
-	}()
+	})
 	return <-started
+}
+
+// goOnSpareThread runs f on a thread that ends with it. The thread has no children
+// yet, because its end would kill those that have a Pdeathsig.
+func goOnSpareThread(f func()) {
+	found := make(chan struct{})
+	go func() {
+		runtime.LockOSThread()
+		children, _ := os.ReadFile("/proc/thread-self/children")
+		if len(children) == 0 && unix.Gettid() != os.Getpid() {
+			close(found)
+			f()
+			return
+		}
+		defer runtime.UnlockOSThread()
+		goOnSpareThread(f) // on another thread, as this one is taken
+		close(found)
+	}()
+	<-found
 }
 
 // interceptSyncs makes the syncs of this thread and its children wait for a

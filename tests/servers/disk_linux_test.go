@@ -1,8 +1,11 @@
 package servers_test
 
 import (
+	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"syscall"
 	"testing"
 	"time"
 
@@ -45,6 +48,25 @@ func TestDiskDelaysSyncs(t *testing.T) {
 		disk.SetSyncDelay(0)
 		if err := <-exited; err != nil {
 			t.Fatal(err)
+		}
+	}
+}
+
+// A child dies with the thread that started it, and so must not share one with a disk.
+func TestDiskSparesOtherChildren(t *testing.T) {
+	t.Parallel()
+	var bystanders []*exec.Cmd
+	for range 10 {
+		bystander, onDisk := servers.ChildCommand(t.Context(), "sleep", "1h"), servers.ChildCommand(t.Context(), "true")
+		if err := errors.Join(bystander.Start(), new(servers.Disk).Start(onDisk), onDisk.Wait()); err != nil {
+			t.Fatal(err)
+		}
+		bystanders = append(bystanders, bystander)
+	}
+	for _, cmd := range bystanders {
+		_ = cmd.Process.Signal(syscall.SIGTERM) // the status says which signal came first
+		if err := cmd.Wait(); cmd.ProcessState.Sys().(syscall.WaitStatus).Signal() != syscall.SIGTERM {
+			t.Errorf("another child ended with %v", err)
 		}
 	}
 }
