@@ -30,6 +30,7 @@ type memDisk struct {
 	identity    storage.Identity
 	snapshot    atomic.Pointer[memSnapshot]
 	beforeWrite atomic.Pointer[func() error]
+	syncDelay   atomic.Int64
 }
 
 func newMemDisk() *memDisk {
@@ -51,7 +52,16 @@ func (d *memDisk) stall() (resume func()) {
 	return sync.OnceFunc(func() { close(resumed) })
 }
 
+// sync takes as long as raft-wal: it syncs once for entries, and twice for a term or a vote.
+func (d *memDisk) sync(times int64) { time.Sleep(time.Duration(times * d.syncDelay.Load())) }
+
+func (d *memDisk) Set(key, value []byte) error {
+	d.sync(2)
+	return d.InmemStore.Set(key, value)
+}
+
 func (d *memDisk) StoreLogs(entries []*raft.Log) error {
+	d.sync(1)
 	if err := (*d.beforeWrite.Load())(); err != nil {
 		return err
 	}
@@ -62,6 +72,7 @@ func (d *memDisk) StoreLogs(entries []*raft.Log) error {
 }
 
 func (d *memDisk) SetUint64(key []byte, value uint64) error {
+	d.sync(2)
 	if err := (*d.beforeWrite.Load())(); err != nil {
 		return err
 	}

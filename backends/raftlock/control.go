@@ -62,6 +62,10 @@ type nodeInfo struct {
 	Alone    bool          `json:"alone,omitempty"`   // it is the only voter
 	Copy     bool          `json:"copy,omitempty"`    // see detectCopy
 	Remains  *remains      `json:"remains,omitempty"` // only between clusters
+
+	WriteLatency time.Duration `json:"write_latency,omitempty"`
+	Writing      bool          `json:"writing,omitempty"`    // so the latency may turn out higher
+	ReadLinks    bool          `json:"read_links,omitempty"` // it serves peer.Reads
 }
 
 func (n *Node) info() nodeInfo {
@@ -75,6 +79,7 @@ func (n *Node) info() nodeInfo {
 		Standalone: n.cfg.standalone(), Peers: n.cfg.Peers, Restore: *n.cfg.Restore, Limits: n.cfg.limits(),
 		Applied: n.fsm.stats().Index, LastIndex: n.raft.LastIndex(),
 		Instance: n.instance, Uptime: time.Since(n.startedAt), Members: members, Alone: n.alone(), Copy: n.isCopy.Load(),
+		WriteLatency: n.disk.latency(), Writing: n.disk.writing(), ReadLinks: true,
 	}
 }
 

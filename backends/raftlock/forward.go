@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/go-dlm/dlm/backends/raftlock/internal/link"
@@ -25,12 +26,14 @@ func (n *Node) leader() (endpoint, bool) {
 func (n *Node) maintainUplink() {
 	for n.ctx.Err() == nil {
 		_, unchanged := n.leaderChange.load()
-		if leader, ok := n.leader(); ok {
+		if leader, ok := n.uplinkTarget(); ok {
 			n.cfg.Logger.Info("leader elected", "leader", leader.Name, "term", n.raft.CurrentTerm())
 			for ok {
 				err := n.runUplink(unchanged, leader)
 				n.cfg.Logger.Debug("no link to the leader", "leader", leader.Name, "error", err)
-				ok = sleep(unchanged, n.cfg.retryPause())
+				if ok = sleep(unchanged, n.cfg.retryPause()); ok {
+					leader, ok = n.uplinkTarget()
+				}
 			}
 		}
 		<-unchanged.Done()
@@ -38,12 +41,45 @@ func (n *Node) maintainUplink() {
 }
 
 func (n *Node) runUplink(ctx context.Context, leader endpoint) error {
-	conn, err := n.dial(ctx, leader, peer.Link)
+	var reads sync.WaitGroup
+	defer reads.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	return n.runLink(ctx, leader, peer.Link, func(c *link.Client) {
+		n.uplink.store(c)
+		reads.Go(func() { n.maintainReadLink(ctx, leader) })
+	})
+}
+
+// maintainReadLink keeps a second link for reads, if the leader offers one. On a
+// single connection, renewals would queue behind large responses.
+func (n *Node) maintainReadLink(ctx context.Context, leader endpoint) {
+	for ok := true; ok; ok = sleep(ctx, n.cfg.pollInterval()) {
+		if info, err := n.probe(ctx, leader); err == nil {
+			if !info.ReadLinks {
+				return
+			}
+			err = n.runLink(ctx, leader, peer.Reads, n.readLink.Store)
+			n.cfg.Logger.Debug("no read link to the leader", "leader", leader.Name, "error", err)
+		}
+	}
+}
+
+func (n *Node) runLink(ctx context.Context, leader endpoint, service peer.Service, up func(*link.Client)) error {
+	conn, err := n.dial(ctx, leader, service)
 	if err != nil {
 		return err
 	}
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	return link.Run(conn, n.cfg.stallTimeout(), n.uplink.store)
+	return link.Run(conn, n.cfg.stallTimeout(), up)
+}
+
+// awaitLink returns the link for a request.
+func (n *Node) awaitLink(ctx context.Context, req link.Request, deadline time.Time) (*link.Client, error) {
+	if reads := n.readLink.Load(); req.Query != nil && reads != nil && !reads.Broken() {
+		return reads, nil
+	}
+	return n.awaitUplinkFor(ctx, deadline, req.Ops...)
 }
 
 func (n *Node) awaitUplink(ctx context.Context, deadline time.Time) (*link.Client, error) {
@@ -81,7 +117,7 @@ func (n *Node) forward(ctx context.Context, req link.Request) (*link.Response, e
 	}
 	deadline := time.Now().Add(n.cfg.electionWait())
 	for inDoubt := false; ; {
-		client, err := n.awaitUplinkFor(ctx, deadline, req.Ops...)
+		client, err := n.awaitLink(ctx, req, deadline)
 		if err != nil {
 			return nil, classify(err, inDoubt)
 		}

@@ -26,6 +26,7 @@ func (n *Node) filterInbound() {
 					go acknowledgeSnapshot(rpc, req, n.raft.CurrentTerm()) // ends with its connection
 					continue
 				}
+				rpc = n.watchSnapshot(rpc, req.Term)
 			}
 			n.passToLibrary(rpc)
 		}

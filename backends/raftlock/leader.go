@@ -2,7 +2,6 @@ package raftlock
 
 import (
 	"context"
-	"errors"
 	"net"
 	"time"
 
@@ -28,9 +27,10 @@ func (n *Node) leadWhenElected() {
 // proposer writes the log for one period of leadership. It has one entry in
 // flight; the calls that arrive meanwhile share the next.
 type proposer struct {
-	node   *Node
-	clock  state.Clock
-	resign context.CancelFunc
+	node     *Node
+	clock    state.Clock
+	resign   context.CancelFunc
+	surveyed time.Time // when it last looked for a successor
 }
 
 // lead serves calls until a commit fails or ctx ends. Then all links break, and
@@ -49,8 +49,9 @@ func (n *Node) lead(ctx context.Context) error {
 	tick := time.NewTimer(n.cfg.HeartbeatTimeout)
 	defer tick.Stop()
 	for {
+		p.yieldIfSlow(ctx)
+		tick.Reset(n.tickInterval())
 		batch := server.Next(tick.C)
-		tick.Reset(n.cfg.HeartbeatTimeout)
 		if err := ctx.Err(); err != nil {
 			return err
 		}
@@ -92,30 +93,6 @@ func (p *proposer) commit(ops []state.Op) (outcome state.Outcome, err error) {
 	return outcome, err
 }
 
-var errStalled = errors.New("a commit is overdue")
-
-// withWatchdog runs a commit. Heartbeats bypass the leader's disk, so a leader
-// with a stalled disk would stay in office. While the commit is overdue the
-// transport withholds them, and the followers elect another node.
-func (p *proposer) withWatchdog(commit func() error) error {
-	n := p.node
-	fired := make(chan struct{})
-	watchdog := time.AfterFunc(n.cfg.stallTimeout(), func() {
-		defer close(fired)
-		n.stalled.Store(true)
-		p.resign()
-		n.cfg.Logger.Warn("a commit is overdue; giving up leadership", "timeout", n.cfg.stallTimeout())
-	})
-	err := commit()
-	if !watchdog.Stop() {
-		<-fired
-		n.stalled.Store(false)
-		n.leaderChange.store(struct{}{}) // Node.leader has hidden any change since
-		return errStalled
-	}
-	return err
-}
-
 // awaitSession returns the link server, and waits briefly for a takeover to end.
 func (n *Node) awaitSession() (*link.Server, bool) {
 	return n.session.await(n.ctx, time.Now().Add(n.cfg.HeartbeatTimeout), func(s *link.Server) bool { return s != nil })
@@ -125,5 +102,12 @@ func (n *Node) serveLink(conn net.Conn, from string) {
 	defer conn.Close()
 	if server, ok := n.awaitSession(); ok {
 		server.Serve(conn, from)
+	}
+}
+
+func (n *Node) serveReads(conn net.Conn, from string) {
+	defer conn.Close()
+	if server, ok := n.awaitSession(); ok {
+		server.ServeReads(conn, from)
 	}
 }

@@ -53,6 +53,13 @@ type Node struct {
 	claims    claims
 	history   peerHistory
 
+	disk     *timedLog
+	election election
+	contacts contacts
+	heard    atomic.Pointer[heardLeader]
+	readLink atomic.Pointer[link.Client] // to the leader
+	reloadMu sync.Mutex
+
 	clusterMu sync.Mutex
 	cluster   storage.Cluster
 }
@@ -124,13 +131,15 @@ func (n *Node) startRaft(policy compaction) error {
 	conf.ElectionTimeout = n.cfg.HeartbeatTimeout
 	conf.LeaderLeaseTimeout = n.cfg.HeartbeatTimeout // no grant or read relies on it
 	conf.CommitTimeout = n.cfg.HeartbeatTimeout / 10
+	conf.MaxAppendEntries = maxAppendEntries
 	conf.SnapshotThreshold = math.MaxUint64 // compactLog counts bytes instead
 	conf.TrailingLogs = policy.trailingEntries
 	conf.ShutdownOnRemove = false
 	conf.NoLegacyTelemetry = true
 	conf.Logger = n.libLog
 
-	log := storage.FailStop(n.store.Log, n.haltOnStorage)
+	n.disk = &timedLog{Log: n.store.Log, slowWrite: n.cfg.slowWrite()}
+	log := storage.FailStop(n.disk, n.haltOnStorage)
 	cache, err := raft.NewLogCache(cachedEntries, log)
 	if err != nil {
 		return err
@@ -148,6 +157,17 @@ func (n *Node) startRaft(policy compaction) error {
 		return false
 	}))
 	return nil
+}
+
+// reloadRaft changes settings of the running library.
+func (n *Node) reloadRaft(change func(*raft.ReloadableConfig)) {
+	n.reloadMu.Lock()
+	defer n.reloadMu.Unlock()
+	conf := n.raft.ReloadableConfig()
+	change(&conf)
+	if err := n.raft.ReloadConfig(conf); err != nil {
+		n.cfg.Logger.Error("cannot change the Raft settings", "error", err)
+	}
 }
 
 // run operates the node until it halts, then frees its resources.

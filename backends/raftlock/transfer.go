@@ -46,9 +46,7 @@ func (n *Node) transfer(ctx context.Context, ref string) (nodeInfo, error) {
 	}
 	// The library refuses all writes during a transfer, even to a dead node.
 	// An unreachable node has index 0 here.
-	best := slices.MaxFunc(n.probeAll(ctx, candidates), func(a, b probed) int {
-		return cmp.Compare(a.info.LastIndex, b.info.LastIndex)
-	})
+	best := bestSuccessor(n.probeAll(ctx, candidates))
 	err := best.err
 	if err == nil {
 		err = n.handOver(ctx, best.endpoint)
@@ -57,6 +55,13 @@ func (n *Node) transfer(ctx context.Context, ref string) (nodeInfo, error) {
 		return nodeInfo{}, fmt.Errorf("raftlock: cannot transfer leadership to %s: %w", best.Name, err)
 	}
 	return best.info, nil
+}
+
+// bestSuccessor returns the node with the longest log, and then the fastest disk.
+func bestSuccessor(candidates []probed) probed {
+	return slices.MaxFunc(candidates, func(a, b probed) int {
+		return cmp.Or(cmp.Compare(a.info.LastIndex, b.info.LastIndex), cmp.Compare(b.info.WriteLatency, a.info.WriteLatency))
+	})
 }
 
 // handOver starts a transfer once replication to the follower is seen to work.

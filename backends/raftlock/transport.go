@@ -72,6 +72,8 @@ func (n *Node) route(h peer.Hello) (peer.Handler, error) {
 		return n.stream.deliver, nil
 	case peer.Link:
 		return func(c net.Conn) { n.serveLink(c, h.From) }, nil
+	case peer.Reads:
+		return func(c net.Conn) { n.serveReads(c, h.From) }, nil
 	case peer.Control:
 		return n.serveControl, nil
 	}
@@ -114,7 +116,12 @@ func (s *streamLayer) Close() error {
 func (s *streamLayer) Addr() net.Addr { return s.node.self }
 
 func (s *streamLayer) Dial(addr raft.ServerAddress, _ time.Duration) (net.Conn, error) {
-	return s.node.dial(s.node.ctx, parseEndpoint(addr), peer.Raft)
+	to := parseEndpoint(addr)
+	conn, err := s.node.dial(s.node.ctx, to, peer.Raft)
+	if err != nil {
+		return nil, err
+	}
+	return &patientConn{Conn: conn, node: s.node, peer: to}, nil
 }
 
 // transport adapts the library's transport for quick recovery from failures.
@@ -130,6 +137,7 @@ func newTransport(n *Node) transport {
 		MaxRPCsInFlight:         1, // the proposer has one entry in flight
 		MsgpackUseNewTimeFormat: true,
 	})
+	network.SetHeartbeatHandler(n.handleHeartbeat)
 	return transport{NetworkTransport: network, node: n, filtered: make(chan raft.RPC)}
 }
 
@@ -145,7 +153,7 @@ func (t transport) AppendEntries(
 	if t.node.stalled.Load() {
 		return errStalled
 	}
-	err := t.NetworkTransport.AppendEntries(id, addr, req, resp)
+	err := t.appendInPieces(id, addr, req, resp)
 	if heartbeat := req.PrevLogEntry == 0 && len(req.Entries) == 0; err != nil && !heartbeat {
 		t.awaitFollower(parseEndpoint(addr), req.Term)
 	}
@@ -181,13 +189,13 @@ func (t transport) awaitFollower(follower endpoint, term uint64) {
 func (t transport) RequestPreVote(
 	id raft.ServerID, addr raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
 ) error {
-	return skipStaleConns(func() error { return t.NetworkTransport.RequestPreVote(id, addr, req, resp) })
+	return t.node.requestPreVote(req, resp, func() error { return t.NetworkTransport.RequestPreVote(id, addr, req, resp) })
 }
 
 func (t transport) RequestVote(
 	id raft.ServerID, addr raft.ServerAddress, req *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
 ) error {
-	return skipStaleConns(func() error { return t.NetworkTransport.RequestVote(id, addr, req, resp) })
+	return t.node.requestVote(parseEndpoint(addr), req.Term, func() error { return t.NetworkTransport.RequestVote(id, addr, req, resp) })
 }
 
 // skipStaleConns repeats a request until it has had a new connection. Each pooled

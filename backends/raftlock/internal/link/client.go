@@ -41,8 +41,8 @@ type pendingCall struct {
 // timeout, and closes conn. It calls up once the leader has accepted the link.
 func Run(conn net.Conn, timeout time.Duration, up func(*Client)) error {
 	defer conn.Close()
-	reader := bufio.NewReader(conn)
-	if _, err := readResponse(conn, reader, timeout); err != nil {
+	reader := bufio.NewReader(timedReader{conn, timeout})
+	if _, err := readResponse(reader); err != nil {
 		return err
 	}
 	c := &Client{
@@ -55,7 +55,7 @@ func Run(conn net.Conn, timeout time.Duration, up func(*Client)) error {
 	writer.Go(c.writeCalls)
 	up(c)
 	for {
-		resp, err := readResponse(conn, reader, timeout)
+		resp, err := readResponse(reader)
 		if err != nil {
 			conn.Close()
 			c.markBroken()
@@ -66,10 +66,20 @@ func Run(conn net.Conn, timeout time.Duration, up func(*Client)) error {
 	}
 }
 
-func readResponse(conn net.Conn, reader *bufio.Reader, timeout time.Duration) (*Response, error) {
-	if err := conn.SetReadDeadline(time.Now().Add(timeout)); err != nil {
-		return nil, err
+// timedReader limits each read, so a large response may take any time while it flows.
+type timedReader struct {
+	conn    net.Conn
+	timeout time.Duration
+}
+
+func (r timedReader) Read(p []byte) (int, error) {
+	if err := r.conn.SetReadDeadline(time.Now().Add(r.timeout)); err != nil {
+		return 0, err
 	}
+	return r.conn.Read(p)
+}
+
+func readResponse(reader *bufio.Reader) (*Response, error) {
 	data, err := wire.ReadFrame(reader, maxResponseSize)
 	if err != nil {
 		return nil, err

@@ -4,6 +4,8 @@
 // Calls on a link reach the log in order. A link lasts at most one term, and a
 // node's new link replaces its old one. So an attempt whose outcome is unknown
 // is applied before its retry, or never.
+//
+// A node may open a second link for queries, whose responses can be large.
 package link
 
 import (

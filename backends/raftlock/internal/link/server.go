@@ -36,7 +36,12 @@ type Server struct {
 	calls   chan *call
 
 	mu      sync.Mutex
-	streams map[string]*stream // by node ID
+	streams map[streamID]*stream
+}
+
+type streamID struct {
+	node      string
+	readsOnly bool
 }
 
 // stream is the leader's end of one link.
@@ -65,20 +70,25 @@ type reply struct {
 func NewServer(ctx context.Context, timeout time.Duration, query func(state.Query) []driver.KeyInfo) *Server {
 	return &Server{
 		ctx: ctx, timeout: timeout, query: query,
-		calls: make(chan *call, queuedCalls), streams: make(map[string]*stream),
+		calls: make(chan *call, queuedCalls), streams: make(map[streamID]*stream),
 	}
 }
 
 // Serve operates the link of a node until it ends, and closes conn.
-func (s *Server) Serve(conn net.Conn, node string) {
+func (s *Server) Serve(conn net.Conn, node string) { s.serve(conn, streamID{node: node}) }
+
+// ServeReads is Serve for a node's second link, which carries no events.
+func (s *Server) ServeReads(conn net.Conn, node string) { s.serve(conn, streamID{node, true}) }
+
+func (s *Server) serve(conn net.Conn, id streamID) {
 	st := &stream{outbox: make(chan *reply, 2*maxInFlight), reads: make(chan *reply, maxInFlight)}
 	st.ctx, st.end = context.WithCancel(s.ctx)
 	st.enqueue(&reply{}) // accepts the link
 	s.mu.Lock()
-	if old := s.streams[node]; old != nil {
+	if old := s.streams[id]; old != nil {
 		old.end()
 	}
-	s.streams[node] = st
+	s.streams[id] = st
 	s.mu.Unlock()
 
 	var tasks sync.WaitGroup
@@ -211,11 +221,11 @@ func (s *Server) Respond(b *Batch, out state.Outcome) {
 func (s *Server) broadcast(events []state.Event) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for node, st := range s.streams {
+	for id, st := range s.streams {
 		if st.ctx.Err() != nil {
-			delete(s.streams, node)
-			continue
+			delete(s.streams, id)
+		} else if !id.readsOnly {
+			st.enqueue(&reply{Response: Response{events: events}})
 		}
-		st.enqueue(&reply{Response: Response{events: events}})
 	}
 }

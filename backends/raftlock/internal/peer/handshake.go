@@ -30,6 +30,7 @@ type Service string
 const (
 	Raft    Service = "raft"
 	Link    Service = "link"
+	Reads   Service = "reads"
 	Control Service = "control"
 )
 
