@@ -37,6 +37,8 @@ type Proxy struct {
 	target  string
 	hold    [2]bool
 	delay   [2]time.Duration
+	rate    [2]int       // bits per second, or 0
+	busy    [2]time.Time // until when the rate is used up
 	refuse  bool
 	closed  bool
 	links   map[*link]struct{}
@@ -263,7 +265,7 @@ func (p *Proxy) pump(l *link, d Direction, src, dst *net.TCPConn) {
 	wg.Go(func() { fill(queue, src) })
 	defer wg.Wait()
 	for next := range queue {
-		if !p.pass(l, d, next.at) {
+		if !p.pass(l, d, p.transmit(d, next)) {
 			break
 		}
 		switch {
@@ -282,6 +284,23 @@ func (p *Proxy) pump(l *link, d Direction, src, dst *net.TCPConn) {
 	for range queue {
 		// The link is cut, and src is closed: its reader ends.
 	}
+}
+
+// Throttle limits a direction of all connections together. Zero ends the limit.
+func (p *Proxy) Throttle(d Direction, bitsPerSecond int) {
+	p.change(func() { p.rate[d] = bitsPerSecond })
+}
+
+// transmit returns when a parcel has crossed the throttle.
+func (p *Proxy) transmit(d Direction, next parcel) time.Time {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.rate[d] == 0 {
+		return next.at
+	}
+	wait := max(time.Until(p.busy[d]), 0) + time.Duration(8*len(next.bytes))*time.Second/time.Duration(p.rate[d])
+	p.busy[d] = time.Now().Add(wait)
+	return p.busy[d]
 }
 
 // fill reads until the end of a stream.
