@@ -100,6 +100,8 @@ func (n *Node) unavailable(ctx context.Context) error {
 		}
 		if joinErr, _ := n.joinErr.load(); joinErr != nil {
 			reason += ": " + joinErr.Error()
+		} else if r := n.currentRefusal(); r != nil && r.conflict {
+			reason += ": " + r.cause
 		}
 		err = fmt.Errorf("%w: node %s %s", ErrNoLeader, n.self.Name, reason)
 	}
