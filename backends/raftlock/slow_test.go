@@ -282,6 +282,31 @@ func TestFollowerCatchesUp(t *testing.T) {
 	}
 }
 
+func TestOnlyStoredPiecesAreAcknowledged(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := startDirect(t, 3)
+		leader, follower, _ := c.roles()
+		n, to := c.node(leader), c.node(follower).self
+		term, last := n.raft.CurrentTerm(), n.raft.LastIndex()
+		req := &raft.AppendEntriesRequest{
+			RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.self.ID), Addr: []byte(n.self.raftAddr())},
+			Term:      term, PrevLogEntry: last, PrevLogTerm: term,
+		}
+		for i, size := range []int{maxAppendBytes, 1} {
+			req.Entries = append(req.Entries, &raft.Log{Index: last + 1 + uint64(i), Term: term, Type: raft.LogNoop, Data: make([]byte, size)})
+		}
+		c.disks[follower].onWrite(func() error {
+			c.disks[follower].onWrite(diskFull)
+			return nil
+		})
+		var resp raft.AppendEntriesResponse
+		must(t, n.transport.appendInPieces(to.raftID(), to.raftAddr(), req, &resp))
+		if !resp.Success || len(req.Entries) != 1 {
+			t.Errorf("success is %v for %d entries, but one was stored", resp.Success, len(req.Entries))
+		}
+	})
+}
+
 func TestSilentPeerFailsALargeRequestInTime(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *testCluster) {
 		leader, follower, _ := c.roles()

@@ -1,6 +1,8 @@
 package lockrules
 
 import (
+	"slices"
+	"sort"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
@@ -18,6 +20,8 @@ func Describe(key string, records []*Record, now time.Duration) driver.KeyInfo {
 	if len(records) > 0 {
 		info.Limit = records[0].Limit
 	}
+	grants := sort.Search(len(records), func(i int) bool { return records[i].Status != Granted })
+	info.Holders, info.Waiters = slices.Grow(info.Holders, grants), slices.Grow(info.Waiters, len(records)-grants)
 	for _, r := range records {
 		if r.Status == Granted {
 			info.Holders = append(info.Holders, r.holderInfo(now))

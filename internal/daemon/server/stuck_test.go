@@ -24,6 +24,7 @@ import (
 	"github.com/go-dlm/dlm/internal/daemon/daemontest"
 	"github.com/go-dlm/dlm/internal/daemon/server"
 	"github.com/go-dlm/dlm/internal/dashboard"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/memlock"
 )
 
@@ -189,19 +190,23 @@ func TestStuckCallerCostsNoLock(t *testing.T) {
 	for name, tc := range map[string]struct {
 		method, body string
 		acquisitions bool // they are what is jammed
+		long         bool
 	}{
 		"unread List":    {method: "LockService/List", body: "{}"},
-		"unread Extend":  {method: "LockService/Extend", body: unknown},
+		"unread Extend":  {method: "LockService/Extend", body: unknown, long: true},
 		"unread Batch":   {method: batch, body: steps(`{"extend":` + unknown + `}`)},
-		"unread Check":   {method: "DriverService/Check", body: "{}"},
-		"unread page":    {method: "/ui/api/doctor"},
-		"unsent Get":     {method: "LockService/Get"},
-		"unsent Release": {method: "LockService/Release"},
+		"unread Check":   {method: "DriverService/Check", body: "{}", long: true},
+		"unread page":    {method: "/ui/api/doctor", long: true},
+		"unsent Get":     {method: "LockService/Get", long: true},
+		"unsent Release": {method: "LockService/Release", long: true},
 		"unsent Batch":   {method: batch},
 		"slow store": {
 			method: batch, acquisitions: true, body: steps(acquireStep("gated", "a"), acquireStep("gated", "b"), acquireStep("gated", "c")),
 		},
 	} {
+		if tc.long && longtest.Pick(true, false) {
+			continue
+		}
 		runOffline(t, name, server.DefaultLimits(), func(o *offline) {
 			first, second := o.hold("first"), o.hold("second")
 			o.jam(server.MaxRequests+1, tc.method, tc.body)

@@ -1,0 +1,40 @@
+package main
+
+// slowMutants are bugs that let one slow party hurt the others.
+var slowMutants = []mutant{
+	{
+		name: "slow/leader-stays",
+		file: "backends/raftlock/disk.go",
+		old:  "l.slowSum += l.last",
+		new:  "l.slowSum = l.last",
+		pkg:  "./backends/raftlock", test: "^TestSlowLeaderIsReplaced$/^3s",
+	},
+	{
+		name: "slow/unsent-entries-count-as-stored",
+		file: "backends/raftlock/replication.go",
+		old:  "req.Entries = req.Entries[:sent]",
+		new:  "resp.LastLog = 0",
+		pkg:  "./backends/raftlock", test: "^TestOnlyStoredPiecesAreAcknowledged$",
+	},
+	{
+		name: "slow/silent-peer-is-excused",
+		file: "backends/raftlock/patience.go",
+		old:  "overdue < 0 && time.Since(last) < n.cfg.HeartbeatTimeout {\n\t\treturn last, true",
+		new:  "overdue < 0 && !last.IsZero() {\n\t\treturn time.Now(), true",
+		pkg:  "./backends/raftlock", test: "^TestSilentPeerFailsALargeRequestInTime$",
+	},
+	{
+		name: "slow/revived-ticket-hides-deadlock",
+		file: "internal/backend/memtable/graph.go",
+		old:  "first().bound > r.ID {",
+		new:  "first().bound == math.MaxInt64 {",
+		pkg:  "./internal/backend/memtable", test: "^TestGraphAgreesWithScans$",
+	},
+	{
+		name: "slow/stuck-renewals-keep-their-slots",
+		file: "internal/daemon/server/budget.go",
+		old:  "holding: newPool(0)",
+		new:  "holding: newPool(stallGrace)",
+		pkg:  "./internal/daemon/server", test: "^TestStuckCallerCostsNoLock$/^unsent_Batch$",
+	},
+}
