@@ -23,7 +23,8 @@ type Config struct {
 	// Dir is the data directory. It is created if necessary.
 	Dir string
 	// Name labels the node for operators. It defaults to the peer address. The
-	// node's ID is random and stored in Dir.
+	// node's ID is random and stored in Dir. A node with an empty Dir replaces the
+	// member with its name, if that does not respond.
 	Name string
 
 	// Listen is the host:port for connections from other nodes. Without it or a
@@ -39,7 +40,8 @@ type Config struct {
 
 	// Peers lists peer addresses. A node with an empty Dir joins the cluster of
 	// any of them. If the list includes the node itself, and all listed nodes are
-	// running, new and have the same list, they create a cluster.
+	// running, new and have the same list, they create a cluster. A node that is a
+	// cluster of one grants nothing until the listed nodes join; see [ErrSplitCluster].
 	//
 	// A node with neither other peers nor AwaitAdd is standalone: it creates a
 	// cluster of one. It cannot be part of a larger cluster, because it would

@@ -41,7 +41,10 @@ func (n *Node) adoptCluster(c storage.Cluster) error {
 // checkCluster refuses connections from other clusters. A new node belongs to
 // the first cluster that addresses Raft traffic to its ID.
 func (n *Node) checkCluster(h peer.Hello) error {
-	if h.Service == peer.Raft && h.Cluster.ID != "" {
+	if h.Service == peer.Raft && h.Cluster.ID != "" && n.currentCluster().ID == "" {
+		if r := n.checkClaims(h.Cluster.ID); r != nil {
+			return r
+		}
 		if err := n.adoptCluster(h.Cluster); err != nil {
 			return err
 		}

@@ -116,14 +116,13 @@ func (n *Node) addNonvoter(ctx context.Context, addr string) (nodeInfo, error) {
 	if err := n.checkCandidate(ctx, info); err != nil {
 		return info, err
 	}
-	event := "member updated"
-	if !isMember {
-		event = "member added"
-		if err := n.makeRoom(ctx, node); err != nil {
-			return info, err
-		}
+	if isMember {
+		return info, n.readdress(ctx, known.endpoint, node)
 	}
-	return info, n.awaitChange(event, node, n.raft.AddNonvoter(node.raftID(), node.raftAddr(), 0, 0))
+	if err := n.makeRoom(ctx, node); err != nil {
+		return info, err
+	}
+	return info, n.awaitChange("member added", node, n.raft.AddNonvoter(node.raftID(), node.raftAddr(), 0, 0))
 }
 
 // makeRoom prepares the cluster for a new node.

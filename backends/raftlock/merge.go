@@ -80,7 +80,8 @@ type peerHistory struct {
 }
 
 type peerRecords struct {
-	// Former is the peer list from the time when the last other voter was removed.
+	// Shrunk says that all other voters were removed, and Former is the peer list of that time.
+	Shrunk bool     `json:"shrunk,omitempty"`
 	Former []string `json:"former,omitempty"`
 	// Token is the highest one that another cluster has reported.
 	Token int64 `json:"token,omitempty"`
@@ -98,6 +99,12 @@ func (h *peerHistory) load(store raft.StableStore) error {
 		return fmt.Errorf("%w: the peer history is not JSON", wire.ErrDamaged)
 	}
 	return nil
+}
+
+func (h *peerHistory) hasShrunk() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.Shrunk
 }
 
 func (h *peerHistory) wasPeer(addr string) bool {
@@ -127,7 +134,7 @@ func (n *Node) updateHistory(change func(*peerRecords) bool) error {
 
 func (n *Node) rememberPeers() error {
 	return n.updateHistory(func(h *peerRecords) bool {
-		h.Former = n.cfg.Peers
+		h.Shrunk, h.Former = true, n.cfg.Peers
 		return true
 	})
 }

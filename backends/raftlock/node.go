@@ -53,6 +53,8 @@ type Node struct {
 	claims    claims
 	history   peerHistory
 
+	readdressing atomic.Pointer[readdressing]
+
 	disk     *timedLog
 	election election
 	contacts contacts
@@ -93,7 +95,7 @@ func startOn(cfg Config, store *storage.Store, policy compaction) (*Node, error)
 		uplink: newWatched[*link.Client](ctx), session: newWatched[*link.Server](ctx),
 		controlTurn: make(chan struct{}, 1),
 		instance:    storage.NewID(), startedAt: time.Now(), book: newAddressBook(), refusal: newWatched[*refusal](ctx),
-		claims: claims{last: make(map[string]time.Time)},
+		claims: claims{seen: make(map[string]claim)},
 	}
 	n.fsm = newFSM(ctx, policy.threshold, n.haltOnStorage)
 	n.stream = newStreamLayer(n)

@@ -23,6 +23,7 @@ type refusal struct {
 	leases     string // what the node's cluster still has out, if that matters
 	conflict   bool   // other holders may exist, so renewals are refused too
 	whileAlone bool   // it ends when the cluster gets a second voter
+	mayGrow    bool   // the cluster admits new members
 }
 
 // errChecking is the refusal of a node that has just started. Calls wait for its end.

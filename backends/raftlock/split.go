@@ -63,8 +63,8 @@ func (n *Node) listedPeers(responses []probed) []probed {
 // stop, so that one wrong entry in a peer list cannot take it down.
 func (n *Node) detectSplit(responses []probed) *refusal {
 	alone := n.alone()
-	if alone || n.cfg.standalone() {
-		if r := n.checkClaims(n.currentCluster().ID); r != nil {
+	if own := n.currentCluster().ID; own != "" || n.cfg.standalone() {
+		if r := n.checkClaims(own); r != nil {
 			return r
 		}
 	}
@@ -84,10 +84,17 @@ func (n *Node) detectSplit(responses []probed) *refusal {
 		}
 		n.libLog.Error("a listed peer belongs to another cluster; correct the peer list", "peer", p.Addr, "cluster", p.info.ClusterID)
 	}
-	if alone {
-		return n.awaitPeers(peers)
+	switch {
+	case !alone:
+		return nil
+	case n.cfg.AwaitAdd && !n.history.hasShrunk():
+		return &refusal{
+			kind: ErrSplitCluster, whileAlone: true, mayGrow: true, cause: "it waits to be added to a cluster, but has one of its own",
+			fix: "To keep its data, restart it with a peer list, or as a standalone node. Otherwise list that cluster as its peers, " +
+				"and follow the advice that it then gives.",
+		}
 	}
-	return nil
+	return n.awaitPeers(peers)
 }
 
 func (n *Node) describeForeign(p probed) string {
@@ -105,7 +112,8 @@ func (n *Node) awaitPeers(peers []probed) (r *refusal) {
 			continue
 		}
 		r = &refusal{
-			kind: ErrSplitCluster, whileAlone: true, cause: causeNewPeers, detail: "Peer " + p.Addr + " has not joined yet.",
+			kind: ErrSplitCluster, whileAlone: true, mayGrow: p.err == nil,
+			cause: "it ran alone, and waits for its listed peers to join", detail: "Peer " + p.Addr + " has not joined yet.",
 			fix: "Start all listed peers with the same peer list, or remove them from the list. Do not empty their data directories yet.",
 		}
 		if p.err != nil {
@@ -117,16 +125,13 @@ func (n *Node) awaitPeers(peers []probed) (r *refusal) {
 	return r
 }
 
-// causeNewPeers is the only cause of a refusal that lets new members in.
-const causeNewPeers = "it ran alone, and waits for its listed peers to join"
-
 // checkGrowth keeps a cluster of one from growing out of a split, as a larger
 // cluster would resume granting.
 func (n *Node) checkGrowth(ctx context.Context) error {
 	if !n.alone() {
 		return nil
 	}
-	if r := n.detectSplit(n.survey(ctx)); r != nil && r.cause != causeNewPeers {
+	if r := n.detectSplit(n.survey(ctx)); r != nil && !r.mayGrow {
 		return fmt.Errorf("raftlock: node %s admits no members: %s. %s", n.self.Name, r.cause, r.detail)
 	}
 	return nil
@@ -139,7 +144,13 @@ const maxClaims = 16
 // Such a cluster had a member here, most likely this one before it lost its disk.
 type claims struct {
 	mu   sync.Mutex
-	last map[string]time.Time // by cluster ID
+	seen map[string]claim // by cluster ID
+}
+
+type claim struct {
+	last time.Time
+	// early says that the claim began while the node started on an empty directory.
+	early bool
 }
 
 func (n *Node) noteClaim(h peer.Hello) {
@@ -148,9 +159,10 @@ func (n *Node) noteClaim(h peer.Hello) {
 	}
 	n.claims.mu.Lock()
 	defer n.claims.mu.Unlock()
-	_, known := n.claims.last[h.Cluster.ID]
-	if known || len(n.claims.last) < maxClaims {
-		n.claims.last[h.Cluster.ID] = time.Now()
+	old, known := n.claims.seen[h.Cluster.ID]
+	if known || len(n.claims.seen) < maxClaims {
+		early := n.store.Identity.Cluster.ID == "" && time.Since(n.startedAt) < n.cfg.stallTimeout()
+		n.claims.seen[h.Cluster.ID] = claim{last: time.Now(), early: old.early || early}
 	}
 	if !known {
 		n.book.requestSurvey()
@@ -159,12 +171,16 @@ func (n *Node) noteClaim(h peer.Hello) {
 
 // checkClaims refuses to serve or join a cluster if only others expect a member at
 // this address. A standalone node never forgets that: their leases outlast them.
+// A larger cluster heeds only early claims, so a stale node cannot take it down.
 func (n *Node) checkClaims(cluster string) *refusal {
+	established := len(n.votersExcept(n.self.ID)) > 0
 	n.claims.mu.Lock()
 	if !n.cfg.standalone() {
-		maps.DeleteFunc(n.claims.last, func(_ string, at time.Time) bool { return time.Since(at) > n.cfg.stallTimeout() })
+		maps.DeleteFunc(n.claims.seen, func(_ string, c claim) bool { return time.Since(c.last) > n.cfg.stallTimeout() })
 	}
-	claimants := slices.Sorted(maps.Keys(n.claims.last))
+	claimants := slices.DeleteFunc(slices.Sorted(maps.Keys(n.claims.seen)), func(id string) bool {
+		return established && !n.claims.seen[id].early
+	})
 	n.claims.mu.Unlock()
 	if len(claimants) == 0 || slices.Contains(claimants, cluster) {
 		return nil
@@ -172,8 +188,8 @@ func (n *Node) checkClaims(cluster string) *refusal {
 	r := &refusal{
 		kind: ErrSplitCluster, conflict: true, cause: "another cluster has a member at its peer address",
 		detail: "That cluster is " + claimants[0] + ".",
-		fix: "Restart this node with the members of that cluster as its peers. " +
-			"If it is not meant to join them, remove that member or stop that cluster for good, then restart this node.",
+		fix: "Restart this node with the members of that cluster as its peers. If that cluster has lost its majority, " +
+			"stop all its nodes and restore its backup. If this node is unrelated to it, remove that member and restart this node.",
 	}
 	if n.alone() {
 		r.leases = n.describeLeases()

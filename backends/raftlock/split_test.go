@@ -182,6 +182,32 @@ func TestSplitClusterGrantsNothing(t *testing.T) {
 			setup:    func(c *testCluster) { c.startAll().wipe(2); c.runAlone(2); c.start(2, withPeers()) },
 			refusing: map[int]string{2: claimed}, serving: []int{0, 1},
 		},
+		"two wiped members list only each other": {
+			setup: func(c *testCluster) {
+				c.startAll().wipe(1)
+				c.wipe(2)
+				time.Sleep(3 * time.Second)
+				c.startEach(withPeers(1, 2), 1, 2)
+				time.Sleep(1200 * time.Millisecond) // a round of n0's election
+			},
+			refusing: map[int]string{1: claimed, 2: claimed},
+		},
+		"a node of a former cluster returns": {
+			setup: func(c *testCluster) {
+				c.startAll().killAll()
+				c.disks[3] = c.disks[0]
+				c.disks[0], c.disks[1], c.disks[2] = newMemDisk(), newMemDisk(), newMemDisk()
+				c.startAll()
+				time.Sleep(2 * time.Second)
+				c.start(3)
+				time.Sleep(3 * time.Second)
+			},
+			serving: []int{0, 1, 2},
+		},
+		"a lone node waits to be added": {
+			setup:    func(c *testCluster) { c.runAlone(0); c.start(0, awaitAdd) },
+			refusing: map[int]string{0: "has one of its own"},
+		},
 		"a wiped member lists another cluster": {
 			setup: func(c *testCluster) {
 				c.startAll().startEach(withPeers(3, 4), 3, 4)

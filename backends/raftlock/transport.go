@@ -153,11 +153,18 @@ func (t transport) AppendEntries(
 	if t.node.stalled.Load() {
 		return errStalled
 	}
+	if err := t.node.checkReplication(addr, req); err != nil {
+		return err
+	}
 	err := t.appendInPieces(id, addr, req, resp)
-	if heartbeat := req.PrevLogEntry == 0 && len(req.Entries) == 0; err != nil && !heartbeat {
+	if err != nil && !isHeartbeat(req) {
 		t.awaitFollower(parseEndpoint(addr), req.Term)
 	}
 	return err
+}
+
+func isHeartbeat(req *raft.AppendEntriesRequest) bool {
+	return req.PrevLogEntry == 0 && len(req.Entries) == 0
 }
 
 func (t transport) InstallSnapshot(

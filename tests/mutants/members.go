@@ -19,7 +19,7 @@ var memberMutants = []mutant{
 	{
 		name: "members/grows-out-of-a-split",
 		file: "backends/raftlock/split.go",
-		old:  "r != nil && r.cause != causeNewPeers",
+		old:  "r != nil && !r.mayGrow",
 		new:  "r != nil && r.conflict",
 		pkg:  "./backends/raftlock", test: "^TestSplitClusterGrantsNothing$/^a_new_node_comes_before",
 	},
