@@ -8,6 +8,8 @@ import (
 	"io"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/go-dlm/dlm/backends/raftlock/internal/state"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/storage"
 	"github.com/go-dlm/dlm/driver"
@@ -18,53 +20,35 @@ import (
 type Backup struct {
 	// TokenFloor is a value that all new tokens exceed. They also exceed the Unix
 	// time in microseconds, which covers the tokens issued after the snapshot if
-	// the wall clock is right. Raise the floor if it is not.
+	// the wall clock is right. If the clock is seen not to cover them, a restore
+	// is refused until the floor is raised above Source.LastToken.
 	TokenFloor int64
 	// GrantDelay is how long nothing new is granted, so that the leases of the old
 	// cluster run out. Lower it only if none of them can last that long.
 	GrantDelay time.Duration
+	// Source is set by [ReadBackup].
+	Source BackupSource `json:"-"`
 }
 
-func (b Backup) validate() error {
-	op := state.Op{Kind: state.Restore, Token: b.TokenFloor, Request: driver.Request{TTL: b.GrantDelay}}
-	return op.Validate()
+// BackupSource describes the snapshot that a [Backup] was read from.
+type BackupSource struct {
+	// LastToken is the token counter.
+	LastToken int64
+	// LongestLease is how long a lease can outlive the old cluster, unless its
+	// MaxTTL was raised after the snapshot. So while GrantDelay equals it, a node
+	// that sets a higher [Config.MaxTTL] pauses for that instead.
+	LongestLease time.Duration
+	// Taken is the time of the snapshot. It is zero for those of older releases.
+	Taken time.Time
+	// Stale says that the cluster may have acknowledged changes that the snapshot
+	// lacks. A restore treats them like changes after the snapshot.
+	Stale bool
+
+	cluster uint64 // a state.ClusterDigest
 }
 
-func (b Backup) op(kind state.Kind) state.Op {
-	floor := max(b.TokenFloor, min(time.Now().UnixMicro(), state.MaxTokenFloor))
-	return state.Op{Kind: kind, Token: floor, Request: driver.Request{TTL: b.GrantDelay}}
-}
-
-// checkApplied refuses an existing cluster that was not created from the backup.
-// Ignoring the backup would grant keys whose old holders are still working.
-func (b Backup) checkApplied(c storage.Cluster) error {
-	if c.ID == "" || c.TokenFloor >= b.TokenFloor && c.GrantDelay >= b.GrantDelay {
-		return nil
-	}
-	return &ConfigError{Field: "Restore", Problem: "cannot be applied: cluster " + c.ID + " was created without this backup; " +
-		"start all nodes on empty directories, or start without the backup and restore into the running cluster"}
-}
-
-func (n *Node) logRestore(delay time.Duration) {
-	n.cfg.Logger.Info("backup restored", "grant_delay", delay)
-	if delay < n.cfg.MaxTTL {
-		n.cfg.Logger.Warn("the grant delay is below the maximum TTL; if the old cluster granted longer leases, restore again with a longer delay",
-			"grant_delay", delay, "max_ttl", n.cfg.MaxTTL)
-	}
-}
-
-// Snapshot writes the state of the cluster, with all that was acknowledged
-// before the call. [ReadBackup] reads it.
-func (n *Node) Snapshot(ctx context.Context, w io.Writer) error {
-	if err := n.catchUp(ctx); err != nil {
-		return err
-	}
-	_, err := w.Write(n.fsm.copyState().Encode())
-	return err
-}
-
-// ReadBackup verifies the output of [Node.Snapshot]. The GrantDelay of the
-// result is the highest MaxTTL that the cluster had up to the snapshot.
+// ReadBackup verifies the output of [Node.Snapshot], [Node.StaleSnapshot] or
+// [SnapshotDir].
 func ReadBackup(r io.Reader) (Backup, error) {
 	buffered := bufio.NewReader(r)
 	data, err := buffered.Peek(len(state.SnapshotMagic))
@@ -78,20 +62,95 @@ func ReadBackup(r io.Reader) (Backup, error) {
 	if err != nil {
 		return Backup{}, fmt.Errorf("%w: %w", driver.ErrInvalid, err)
 	}
-	return Backup{TokenFloor: s.LastToken(), GrantDelay: s.LongestLease()}, nil
+	label := s.Label()
+	return Backup{TokenFloor: s.LastToken(), GrantDelay: s.LongestLease(), Source: BackupSource{
+		LastToken: s.LastToken(), LongestLease: s.LongestLease(), Taken: label.Taken, Stale: label.Stale, cluster: label.Cluster,
+	}}, nil
 }
 
-// Restore applies a backup to a running cluster, whose own grants stay valid.
-// The old cluster must be stopped for good, and clients kept from the new one
-// until Restore returns. [Config.Restore] leaves no such window.
-func (n *Node) Restore(ctx context.Context, b Backup) error {
-	if err := b.validate(); err != nil {
+// Snapshot writes the state of the cluster, with all that was acknowledged
+// before the call. It needs a leader. [ReadBackup] reads it.
+func (n *Node) Snapshot(ctx context.Context, w io.Writer) error {
+	ttl := n.refreshMemberTTL(ctx)
+	if err := n.catchUp(ctx); err != nil {
 		return err
 	}
-	if err := n.apply(ctx, b.op(state.Restore)).Err; err != nil {
+	return writeBackup(w, n.fsm.copyState(), n.currentCluster(), ttl, false)
+}
+
+// StaleSnapshot is [Node.Snapshot] for a node without a leader. It writes what
+// this node has, marked as [BackupSource.Stale].
+func (n *Node) StaleSnapshot(ctx context.Context, w io.Writer) error {
+	ttl := n.refreshMemberTTL(ctx)
+	if err := n.interrupted(ctx); err != nil {
 		return err
 	}
-	n.logRestore(b.GrantDelay)
-	_ = n.Ready(ctx) // only so that the next Status of this node shows the pause
-	return nil
+	// Without a leader, a restarted node has applied nothing after its snapshot.
+	s, err := replay(n.store.Log, func() (*state.Machine, error) { return n.fsm.copyState().Machine() })
+	if err != nil {
+		return fmt.Errorf("raftlock: node %s has no backup: %w", n.self.Name, err)
+	}
+	return writeBackup(w, s, n.currentCluster(), ttl, true)
+}
+
+// SnapshotDir is [Node.StaleSnapshot] for the data directory of a stopped node. It
+// changes nothing there.
+func SnapshotDir(dir string, w io.Writer) error {
+	store, snapshot, err := storage.OpenReadOnly(dir)
+	if errors.Is(err, storage.ErrInUse) {
+		err = fmt.Errorf("%w; take the snapshot through that node, or stop it", err)
+	}
+	if err != nil {
+		return fmt.Errorf("%w: data directory %q: %w", ErrStorage, dir, err)
+	}
+	defer store.Close()
+	s, err := replay(store.Log, func() (*state.Machine, error) {
+		if snapshot == nil {
+			return state.New(), nil
+		}
+		return state.Load(snapshot)
+	})
+	if err != nil {
+		return fmt.Errorf("%w: data directory %q: %w", ErrStorage, dir, err)
+	}
+	return writeBackup(w, s, store.Identity.Cluster, storage.OpenMemberTTL(store.Log).Load(), true)
+}
+
+// replay applies the rest of a log to the state that load returns. That includes
+// entries that are not known to be committed: the others may have committed them.
+func replay(log raft.LogStore, load func() (*state.Machine, error)) (*state.Snapshot, error) {
+	first, firstErr := log.FirstIndex() // before the state, which then covers the earlier entries
+	last, lastErr := log.LastIndex()
+	m, err := load()
+	if err := errors.Join(firstErr, lastErr, err); err != nil {
+		return nil, err
+	}
+	for i := max(first, m.Stats().Index+1); i <= last; i++ {
+		if err := replayEntry(log, i, m); err != nil {
+			return nil, fmt.Errorf("at index %d: %w", i, err)
+		}
+	}
+	s := m.Snapshot()
+	if s.LastToken() == 0 {
+		return nil, errors.New("it has never received the state of a cluster")
+	}
+	return s, nil
+}
+
+func replayEntry(log raft.LogStore, index uint64, m *state.Machine) error {
+	var l raft.Log
+	if err := log.GetLog(index, &l); err != nil || l.Type != raft.LogCommand {
+		return err
+	}
+	entry, err := state.DecodeEntry(l.Data)
+	if err == nil {
+		m.Apply(l.Index, l.Term, entry)
+	}
+	return err
+}
+
+func writeBackup(w io.Writer, s *state.Snapshot, cluster storage.Cluster, ttl storage.MemberTTL, stale bool) error {
+	label := state.Label{Taken: time.Now(), Stale: stale, Cluster: state.ClusterDigest(cluster.ID)}
+	_, err := w.Write(s.EncodeBackup(label, ttl.Highest, ttl.Complete))
+	return err
 }

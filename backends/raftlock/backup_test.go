@@ -20,8 +20,8 @@ func TestTokensRiseAfterRestore(t *testing.T) {
 		old, err := acquire("in-backup")
 		must(t, err)
 		backup := takeBackup(t, c)
-		if want := (Backup{TokenFloor: old.Token, GrantDelay: maxTTL}); backup != want {
-			t.Fatalf("read %+v, want %+v", backup, want)
+		if backup.TokenFloor != old.Token || backup.GrantDelay != maxTTL || backup.Source.Stale {
+			t.Fatalf("read %+v, want token %d and a delay of %v", backup, old.Token, maxTTL)
 		}
 		must(t, c.backend(0).Release(t.Context(), old))
 		last, err := acquire("after-backup")
@@ -49,6 +49,7 @@ func TestTokensRiseAfterRestore(t *testing.T) {
 }
 
 func takeBackup(t *testing.T, c *testCluster) Backup {
+	time.Sleep(time.Millisecond) // grants take no fake time, and so outrun the clock
 	var file bytes.Buffer
 	_, follower, _ := c.roles()
 	must(t, c.node(follower).Snapshot(t.Context(), &file))

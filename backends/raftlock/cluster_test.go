@@ -190,6 +190,10 @@ func withCluster(t *testing.T, test func(*testing.T, *testCluster), configure ..
 }
 
 func (c *testCluster) tryStart(i int, configure ...func(*Config)) (*Node, error) {
+	return c.tryStartOn(i, c.disks[i].store(), configure...)
+}
+
+func (c *testCluster) tryStartOn(i int, store *storage.Store, configure ...func(*Config)) (*Node, error) {
 	cfg := Config{
 		Dir: "memory", Name: fmt.Sprint("n", i), Listener: c.listen(cmp.Or(c.movedTo[i], addrOf(i))),
 		Dial: func(ctx context.Context, to string) (net.Conn, error) { return c.dial(ctx, addrOf(i), to) },
@@ -203,7 +207,7 @@ func (c *testCluster) tryStart(i int, configure ...func(*Config)) (*Node, error)
 	if err := cfg.prepare(); err != nil {
 		return nil, err
 	}
-	n, err := startOn(cfg, c.disks[i].store(), c.policy)
+	n, err := startOn(cfg, store, c.policy)
 	if err == nil {
 		c.nodes[i].Store(n)
 	}

@@ -76,6 +76,8 @@ type Config struct {
 
 	// Logger receives the node's log. Nil discards it.
 	Logger *slog.Logger
+
+	explicitMaxTTL time.Duration // MaxTTL without its default
 }
 
 const maxLabelLen = 255
@@ -180,7 +182,7 @@ func (c *Config) setDefaults() {
 	}
 	c.Name = cmp.Or(c.Name, c.Advertise, "standalone")
 	c.Peers = slices.Sorted(slices.Values(c.Peers))
-	c.MaxTTL = cmp.Or(c.MaxTTL, 24*time.Hour)
+	c.explicitMaxTTL, c.MaxTTL = c.MaxTTL, cmp.Or(c.MaxTTL, 24*time.Hour)
 	c.MaxLocks = cmp.Or(c.MaxLocks, 1_000_000)
 	c.MaxWaiters = cmp.Or(c.MaxWaiters, 100_000)
 	c.HeartbeatTimeout = cmp.Or(c.HeartbeatTimeout, 500*time.Millisecond)

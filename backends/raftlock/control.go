@@ -54,6 +54,8 @@ type nodeInfo struct {
 	Limits     state.Limits `json:"limits"`
 	Applied    uint64       `json:"applied"`
 	LastIndex  uint64       `json:"last_index"`
+	// EntryVersion is the latest that the node applies. Older releases omit it.
+	EntryVersion uint8 `json:"entry_version"`
 
 	// Older releases omit the rest.
 	Instance string        `json:"instance,omitempty"` // random for each start
@@ -76,8 +78,8 @@ func (n *Node) info() nodeInfo {
 	}
 	return nodeInfo{
 		Self: n.self, Leader: n.book.locate(leader), ClusterID: n.currentCluster().ID,
-		Standalone: n.cfg.standalone(), Peers: n.cfg.Peers, Restore: *n.cfg.Restore, Limits: n.cfg.limits(),
-		Applied: n.fsm.stats().Index, LastIndex: n.raft.LastIndex(),
+		Standalone: n.cfg.standalone(), Peers: n.cfg.Peers, Restore: n.origin, Limits: n.cfg.limits(),
+		Applied: n.fsm.stats().Index, LastIndex: n.raft.LastIndex(), EntryVersion: state.EntryVersion,
 		Instance: n.instance, Uptime: time.Since(n.startedAt), Members: members, Alone: n.alone(), Copy: n.isCopy.Load(),
 		WriteLatency: n.disk.latency(), Writing: n.disk.writing(), ReadLinks: true,
 	}

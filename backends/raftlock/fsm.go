@@ -2,7 +2,6 @@ package raftlock
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"sync"
@@ -14,31 +13,18 @@ import (
 	"github.com/go-dlm/dlm/driver"
 )
 
-// compaction says when the log is replaced by a snapshot.
-type compaction struct {
-	threshold       int    // bytes applied since the last snapshot
-	trailingEntries uint64 // kept for slow followers
-}
-
-var defaultCompaction = compaction{threshold: 32 << 20, trailingEntries: 2048}
-
-// entryOverhead is added to the size of each entry, which bounds their number too.
-const entryOverhead = 1 << 10
-
 // fsm connects the state machine to the Raft library.
 type fsm struct {
-	ctx         context.Context // nothing is applied after it ends
-	halt        func(error)
-	threshold   int
-	snapshotDue chan struct{}
+	ctx    context.Context // nothing is applied after it ends
+	halt   func(error)
+	growth *logGrowth
 
 	mu      sync.RWMutex
 	machine *state.Machine
-	logSize int
 }
 
-func newFSM(ctx context.Context, threshold int, halt func(error)) *fsm {
-	return &fsm{ctx: ctx, halt: halt, threshold: threshold, snapshotDue: make(chan struct{}, 1), machine: state.New()}
+func newFSM(ctx context.Context, policy compaction, halt func(error)) *fsm {
+	return &fsm{ctx: ctx, halt: halt, growth: newLogGrowth(policy), machine: state.New()}
 }
 
 // Apply returns a state.Outcome. An entry that it cannot read halts the node,
@@ -51,14 +37,15 @@ func (f *fsm) Apply(l *raft.Log) any {
 	if f.ctx.Err() != nil {
 		return state.Outcome{Err: errStopped}
 	}
+	f.growth.add(len(l.Data))
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.logSize += len(l.Data) + entryOverhead; f.logSize >= f.threshold && len(f.snapshotDue) == 0 {
-		f.logSize = 0
-		f.snapshotDue <- struct{}{}
-	}
 	return f.machine.Apply(l.Index, l.Term, entry)
 }
+
+// StoreConfiguration makes the library count a membership change as applied. It
+// would otherwise refuse to take a snapshot until the next entry.
+func (*fsm) StoreConfiguration(uint64, raft.Configuration) {}
 
 func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 	if f.ctx.Err() != nil { // Apply may have skipped entries
@@ -79,7 +66,7 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.machine, f.logSize = machine, 0
+	f.machine = machine
 	return nil
 }
 
@@ -123,18 +110,3 @@ func (s fsmSnapshot) Persist(sink raft.SnapshotSink) error {
 }
 
 func (fsmSnapshot) Release() {}
-
-// compactLog takes a snapshot whenever the log has grown by the threshold.
-func (n *Node) compactLog() {
-	for {
-		select {
-		case <-n.ctx.Done():
-			return
-		case <-n.fsm.snapshotDue:
-		}
-		err := n.raft.Snapshot().Error()
-		if err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) && n.ctx.Err() == nil {
-			n.cfg.Logger.Warn("snapshot failed; the log grows until the next one", "error", err)
-		}
-	}
-}

@@ -30,6 +30,9 @@ type Node struct {
 	stream    *streamLayer
 	transport transport
 	fsm       *fsm
+	snapshots *repairingSnapshots
+	memberTTL *storage.MemberTTLRecord
+	origin    Backup // Config.Restore as this node proposes it for a new cluster
 	raft      *raft.Raft
 
 	ctx      context.Context // ends when the node halts
@@ -97,7 +100,8 @@ func startOn(cfg Config, store *storage.Store, policy compaction) (*Node, error)
 		instance:    storage.NewID(), startedAt: time.Now(), book: newAddressBook(), refusal: newWatched[*refusal](ctx),
 		claims: claims{seen: make(map[string]claim)},
 	}
-	n.fsm = newFSM(ctx, policy.threshold, n.haltOnStorage)
+	n.fsm = newFSM(ctx, policy, n.haltOnStorage)
+	n.snapshots, n.memberTTL = &repairingSnapshots{SnapshotStore: store.Snapshots, node: n}, storage.OpenMemberTTL(store.Log)
 	n.stream = newStreamLayer(n)
 	n.port = peer.NewPort(peer.Config{
 		ID: n.self.ID, Listener: cfg.Listener, Dial: cfg.Dial, TLS: cfg.TLS.config(), Timeout: cfg.probeTimeout(),
@@ -111,7 +115,7 @@ func startOn(cfg Config, store *storage.Store, policy compaction) (*Node, error)
 	if size := len(n.members()); size > 1 && cfg.standalone() {
 		n.halt(&ConfigError{Field: "Peers", Problem: fmt.Sprintf("is required: the data directory belongs to a cluster of %d", size)})
 	}
-	if err := cfg.Restore.checkApplied(store.Identity.Cluster); err != nil {
+	if err := n.prepareRestore(); err != nil {
 		n.halt(err)
 	}
 	if err := n.history.load(store.Log); err != nil {
@@ -141,13 +145,13 @@ func (n *Node) startRaft(policy compaction) error {
 	conf.Logger = n.libLog
 
 	n.disk = &timedLog{Log: n.store.Log, slowWrite: n.cfg.slowWrite()}
-	log := storage.FailStop(n.disk, n.haltOnStorage)
+	log := storage.FailStop(repairingLog{n.disk, n}, n.haltOnStorage)
 	cache, err := raft.NewLogCache(cachedEntries, log)
 	if err != nil {
 		return err
 	}
 	n.transport = newTransport(n)
-	if n.raft, err = raft.NewRaft(conf, n.fsm, cache, log, n.store.Snapshots, n.transport); err != nil {
+	if n.raft, err = raft.NewRaft(conf, n.fsm, cache, log, n.snapshots, n.transport); err != nil {
 		return errors.Join(err, n.transport.Close())
 	}
 	close(n.started)
@@ -176,7 +180,7 @@ func (n *Node) reloadRaft(change func(*raft.ReloadableConfig)) {
 func (n *Node) run() {
 	n.port.Start()
 	var tasks sync.WaitGroup
-	for _, task := range []func(){n.filterInbound, n.maintainMembership, n.maintainUplink, n.leadWhenElected, n.compactLog} {
+	for _, task := range []func(){n.filterInbound, n.maintainMembership, n.maintainUplink, n.leadWhenElected, n.compactLog, n.trackMemberTTL} {
 		tasks.Go(task)
 	}
 	tasks.Go(n.watchPeers)

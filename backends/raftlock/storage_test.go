@@ -44,7 +44,7 @@ func TestGrantNeedsAMajorityOfDisks(t *testing.T) {
 func TestEntryOfANewerVersionStopsTheNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1).startAll()
-		c.node(0).raft.Apply(wire.Format{Magic: "DLME", Version: 2}.Encode(func(*wire.Codec) {}), 0)
+		c.node(0).raft.Apply(wire.Format{Magic: "DLME", Version: state.EntryVersion + 1}.Encode(func(*wire.Codec) {}), 0)
 		<-c.node(0).Done()
 		wantError(t, c.node(0).Err(), ErrStorage, "upgrade dlm")
 		wantError(t, c.start(0).WaitReady(t.Context()), ErrStorage, "upgrade dlm")

@@ -39,7 +39,7 @@ func (a *app) clusterCommand() *cobra.Command {
 		RunE:  func(*cobra.Command, []string) error { return usageError("missing command; see dlm cluster --help") },
 	}
 	durationVar(cmd.PersistentFlags(), &c.timeout, "timeout", "", time.Minute, "limit for the operation")
-	cmd.AddCommand(c.status(), c.add(), c.remove(), c.transfer(), c.snapshot(), c.restore())
+	cmd.AddCommand(c.status(), c.add(), c.remove(), c.transfer(), c.snapshot(), c.restore(), c.shortenPause())
 	return cmd
 }
 

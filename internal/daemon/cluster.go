@@ -70,22 +70,22 @@ func (s clusterService) TransferLeadership(
 	return &dlmv1.TransferLeadershipResponse{}, s.node.TransferLeadership(ctx, req.Member)
 }
 
-func (s clusterService) Restore(ctx context.Context, req *dlmv1.RestoreRequest) (*dlmv1.RestoreResponse, error) {
-	if req.GrantDelay == nil {
-		return nil, apiconv.Invalidf("grant_delay is missing; set it to the longest TTL that the old cluster granted")
+func (s clusterService) Snapshot(ctx context.Context, req *dlmv1.SnapshotRequest, stream *connect.ServerStream[dlmv1.SnapshotResponse]) error {
+	w := &snapshotWriter{stream: stream}
+	err := s.node.Snapshot(ctx, w)
+	if err != nil && req.AllowStale && !w.started {
+		return s.node.StaleSnapshot(ctx, w)
 	}
-	return &dlmv1.RestoreResponse{}, s.node.Restore(ctx, raftlock.Backup{TokenFloor: req.TokenFloor, GrantDelay: req.GrantDelay.AsDuration()})
-}
-
-func (s clusterService) Snapshot(ctx context.Context, _ *dlmv1.SnapshotRequest, stream *connect.ServerStream[dlmv1.SnapshotResponse]) error {
-	return s.node.Snapshot(ctx, snapshotWriter{stream})
+	return err
 }
 
 type snapshotWriter struct {
-	stream *connect.ServerStream[dlmv1.SnapshotResponse]
+	stream  *connect.ServerStream[dlmv1.SnapshotResponse]
+	started bool
 }
 
-func (w snapshotWriter) Write(data []byte) (n int, err error) {
+func (w *snapshotWriter) Write(data []byte) (n int, err error) {
+	w.started = true
 	for chunk := range slices.Chunk(data, snapshotChunk) {
 		if err := w.stream.Send(&dlmv1.SnapshotResponse{Data: chunk}); err != nil {
 			return n, err

@@ -39,6 +39,7 @@ type Config struct {
 	insecureListen             bool
 	peerCert, peerKey, peerCA  string
 	peerName, restoreFile      string
+	overrides                  Overrides
 	logLevel, logFormat        string
 	auditLog                   string
 	livenessWindow, drainLimit time.Duration
@@ -90,7 +91,7 @@ func (c *Config) defineRaftFlags(f *pflag.FlagSet) {
 	f.StringVar(&c.raft.Advertise, "peer-advertise", "", "`address` that other nodes dial (default --peer-listen)")
 	f.StringSliceVar(&c.raft.Peers, "peers", nil, "peer `addresses` of the cluster to form or join")
 	f.BoolVar(&c.raft.AwaitAdd, "await-add", false, "as a new node, wait for dlm cluster add")
-	f.StringVar(&c.restoreFile, "restore", "", "snapshot `file` that a new cluster starts from")
+	c.defineRestoreFlags(f)
 	f.DurationVar(&c.raft.HeartbeatTimeout, "heartbeat-timeout", 500*time.Millisecond, "leader silence that starts an election")
 	f.DurationVar(&c.livenessWindow, "liveness-window", 10*time.Second, "longest delay that a dead waiter causes")
 	f.StringVar(&c.peerCert, "peer-cert", "", "certificate `file` for mutual TLS between nodes")

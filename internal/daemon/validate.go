@@ -33,12 +33,15 @@ func (c *Config) checkRanges() (errs []error) {
 		if flag.Changed && (flag.Value.String() == "" || flag.Name == "peers" && len(c.raft.Peers) == 0) {
 			errs = append(errs, fmt.Errorf("%s is empty; give it a value or leave it out", flag.Name))
 		}
-		longest := dlm.MaxTTL
-		if flag.Name == "liveness-window" {
+		shortest, longest := time.Millisecond, dlm.MaxTTL
+		switch flag.Name {
+		case "liveness-window":
 			longest = time.Hour
+		case "grant-delay":
+			shortest = 0
 		}
-		if d, err := c.Flags.GetDuration(flag.Name); err == nil && (d < time.Millisecond || d > longest) {
-			errs = append(errs, fmt.Errorf("%s is %v, must be between 1ms and %v", flag.Name, d, longest))
+		if d, err := c.Flags.GetDuration(flag.Name); err == nil && (d < shortest || d > longest) {
+			errs = append(errs, fmt.Errorf("%s is %v, must be between %v and %v", flag.Name, d, shortest, longest))
 			_ = flag.Value.Set(flag.DefValue)
 		}
 	})
@@ -133,17 +136,15 @@ func (c *Config) loadRaft(env dlmurl.Env) (errs []error) {
 	if info, err := os.Stat(c.raft.Dir); err == nil && !info.IsDir() {
 		errs = append(errs, fmt.Errorf("data-dir: %s is not a directory", c.raft.Dir))
 	}
-	if c.restoreFile != "" {
-		backup, err := ReadBackupFile(c.restoreFile)
-		if c.raft.Restore = &backup; err != nil {
-			errs = append(errs, fmt.Errorf("restore: %w", err))
-		}
-	}
+	errs = append(errs, c.loadRestore())
 	if err := c.raft.Validate(); err != nil {
 		errs = append(errs, raftProblems(err)...)
 	}
 	// checkRanges has validated these.
-	c.raft.MaxTTL, c.raft.MaxLocks, c.raft.MaxWaiters = c.perClient.MaxTTL, c.limits.MaxLocks, c.limits.MaxWaiters
+	c.raft.MaxLocks, c.raft.MaxWaiters = c.limits.MaxLocks, c.limits.MaxWaiters
+	if c.Flags.Changed("max-ttl") { // the default is the same, but does not lengthen a restore's pause
+		c.raft.MaxTTL = c.perClient.MaxTTL
+	}
 	return errs
 }
 

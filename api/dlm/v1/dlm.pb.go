@@ -12,6 +12,7 @@ import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -3404,7 +3405,9 @@ func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
 }
 
 type SnapshotRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A node without a leader then sends what it has, marked as possibly stale.
+	AllowStale    bool `protobuf:"varint,1,opt,name=allow_stale,json=allowStale,proto3" json:"allow_stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3437,6 +3440,13 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
 	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *SnapshotRequest) GetAllowStale() bool {
+	if x != nil {
+		return x.AllowStale
+	}
+	return false
 }
 
 type SnapshotResponse struct {
@@ -3488,7 +3498,9 @@ type RestoreRequest struct {
 	// New tokens are above this one.
 	TokenFloor int64 `protobuf:"varint,1,opt,name=token_floor,json=tokenFloor,proto3" json:"token_floor,omitempty"`
 	// No lock is granted for this long.
-	GrantDelay    *durationpb.Duration `protobuf:"bytes,2,opt,name=grant_delay,json=grantDelay,proto3" json:"grant_delay,omitempty"`
+	GrantDelay *durationpb.Duration `protobuf:"bytes,2,opt,name=grant_delay,json=grantDelay,proto3" json:"grant_delay,omitempty"`
+	// The snapshot that the two values come from. Without it, both count as explicit.
+	Source        *BackupSource `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3537,15 +3549,91 @@ func (x *RestoreRequest) GetGrantDelay() *durationpb.Duration {
 	return nil
 }
 
+func (x *RestoreRequest) GetSource() *BackupSource {
+	if x != nil {
+		return x.Source
+	}
+	return nil
+}
+
+type BackupSource struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The token counter. If the clock does not cover the tokens issued after the
+	// snapshot, the call fails unless token_floor is higher.
+	LastToken int64 `protobuf:"varint,1,opt,name=last_token,json=lastToken,proto3" json:"last_token,omitempty"`
+	// If grant_delay equals it, a node that sets a higher max-ttl pauses for that.
+	LongestLease  *durationpb.Duration   `protobuf:"bytes,2,opt,name=longest_lease,json=longestLease,proto3" json:"longest_lease,omitempty"`
+	Taken         *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=taken,proto3" json:"taken,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupSource) Reset() {
+	*x = BackupSource{}
+	mi := &file_dlm_v1_dlm_proto_msgTypes[51]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupSource) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupSource) ProtoMessage() {}
+
+func (x *BackupSource) ProtoReflect() protoreflect.Message {
+	mi := &file_dlm_v1_dlm_proto_msgTypes[51]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupSource.ProtoReflect.Descriptor instead.
+func (*BackupSource) Descriptor() ([]byte, []int) {
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{51}
+}
+
+func (x *BackupSource) GetLastToken() int64 {
+	if x != nil {
+		return x.LastToken
+	}
+	return 0
+}
+
+func (x *BackupSource) GetLongestLease() *durationpb.Duration {
+	if x != nil {
+		return x.LongestLease
+	}
+	return nil
+}
+
+func (x *BackupSource) GetTaken() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Taken
+	}
+	return nil
+}
+
 type RestoreResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// New tokens are above this one.
+	TokenFloor int64 `protobuf:"varint,1,opt,name=token_floor,json=tokenFloor,proto3" json:"token_floor,omitempty"`
+	// The delay that this restore asked for.
+	GrantDelay *durationpb.Duration `protobuf:"bytes,2,opt,name=grant_delay,json=grantDelay,proto3" json:"grant_delay,omitempty"`
+	// The pause in force. An earlier restore may have set a longer one.
+	GrantsPaused  *durationpb.Duration `protobuf:"bytes,3,opt,name=grants_paused,json=grantsPaused,proto3" json:"grants_paused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RestoreResponse) Reset() {
 	*x = RestoreResponse{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[51]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3557,7 +3645,7 @@ func (x *RestoreResponse) String() string {
 func (*RestoreResponse) ProtoMessage() {}
 
 func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[51]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3570,7 +3658,118 @@ func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
 func (*RestoreResponse) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{51}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{52}
+}
+
+func (x *RestoreResponse) GetTokenFloor() int64 {
+	if x != nil {
+		return x.TokenFloor
+	}
+	return 0
+}
+
+func (x *RestoreResponse) GetGrantDelay() *durationpb.Duration {
+	if x != nil {
+		return x.GrantDelay
+	}
+	return nil
+}
+
+func (x *RestoreResponse) GetGrantsPaused() *durationpb.Duration {
+	if x != nil {
+		return x.GrantsPaused
+	}
+	return nil
+}
+
+type ShortenPauseRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// How long the old cluster's leases can still run.
+	Remaining     *durationpb.Duration `protobuf:"bytes,1,opt,name=remaining,proto3" json:"remaining,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShortenPauseRequest) Reset() {
+	*x = ShortenPauseRequest{}
+	mi := &file_dlm_v1_dlm_proto_msgTypes[53]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShortenPauseRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShortenPauseRequest) ProtoMessage() {}
+
+func (x *ShortenPauseRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_dlm_v1_dlm_proto_msgTypes[53]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShortenPauseRequest.ProtoReflect.Descriptor instead.
+func (*ShortenPauseRequest) Descriptor() ([]byte, []int) {
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{53}
+}
+
+func (x *ShortenPauseRequest) GetRemaining() *durationpb.Duration {
+	if x != nil {
+		return x.Remaining
+	}
+	return nil
+}
+
+type ShortenPauseResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// What remained of the pause before the call.
+	Before        *durationpb.Duration `protobuf:"bytes,1,opt,name=before,proto3" json:"before,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShortenPauseResponse) Reset() {
+	*x = ShortenPauseResponse{}
+	mi := &file_dlm_v1_dlm_proto_msgTypes[54]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShortenPauseResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShortenPauseResponse) ProtoMessage() {}
+
+func (x *ShortenPauseResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_dlm_v1_dlm_proto_msgTypes[54]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShortenPauseResponse.ProtoReflect.Descriptor instead.
+func (*ShortenPauseResponse) Descriptor() ([]byte, []int) {
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{54}
+}
+
+func (x *ShortenPauseResponse) GetBefore() *durationpb.Duration {
+	if x != nil {
+		return x.Before
+	}
+	return nil
 }
 
 type Deadlock_Wait struct {
@@ -3583,7 +3782,7 @@ type Deadlock_Wait struct {
 
 func (x *Deadlock_Wait) Reset() {
 	*x = Deadlock_Wait{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[52]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3595,7 +3794,7 @@ func (x *Deadlock_Wait) String() string {
 func (*Deadlock_Wait) ProtoMessage() {}
 
 func (x *Deadlock_Wait) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[52]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3629,7 +3828,7 @@ var File_dlm_v1_dlm_proto protoreflect.FileDescriptor
 
 const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\n" +
-	"\x10dlm/v1/dlm.proto\x12\x06dlm.v1\x1a\x1egoogle/protobuf/duration.proto\"\xa1\x01\n" +
+	"\x10dlm/v1/dlm.proto\x12\x06dlm.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa1\x01\n" +
 	"\x0eTryLockRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12+\n" +
 	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12 \n" +
@@ -3870,16 +4069,33 @@ const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\x14RemoveMemberResponse\"3\n" +
 	"\x19TransferLeadershipRequest\x12\x16\n" +
 	"\x06member\x18\x01 \x01(\tR\x06member\"\x1c\n" +
-	"\x1aTransferLeadershipResponse\"\x11\n" +
-	"\x0fSnapshotRequest\"&\n" +
+	"\x1aTransferLeadershipResponse\"2\n" +
+	"\x0fSnapshotRequest\x12\x1f\n" +
+	"\vallow_stale\x18\x01 \x01(\bR\n" +
+	"allowStale\"&\n" +
 	"\x10SnapshotResponse\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"m\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\"\x9b\x01\n" +
 	"\x0eRestoreRequest\x12\x1f\n" +
 	"\vtoken_floor\x18\x01 \x01(\x03R\n" +
 	"tokenFloor\x12:\n" +
 	"\vgrant_delay\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\n" +
-	"grantDelay\"\x11\n" +
-	"\x0fRestoreResponse*A\n" +
+	"grantDelay\x12,\n" +
+	"\x06source\x18\x03 \x01(\v2\x14.dlm.v1.BackupSourceR\x06source\"\x9f\x01\n" +
+	"\fBackupSource\x12\x1d\n" +
+	"\n" +
+	"last_token\x18\x01 \x01(\x03R\tlastToken\x12>\n" +
+	"\rlongest_lease\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\flongestLease\x120\n" +
+	"\x05taken\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05taken\"\xae\x01\n" +
+	"\x0fRestoreResponse\x12\x1f\n" +
+	"\vtoken_floor\x18\x01 \x01(\x03R\n" +
+	"tokenFloor\x12:\n" +
+	"\vgrant_delay\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"grantDelay\x12>\n" +
+	"\rgrants_paused\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\fgrantsPaused\"N\n" +
+	"\x13ShortenPauseRequest\x127\n" +
+	"\tremaining\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\tremaining\"I\n" +
+	"\x14ShortenPauseResponse\x121\n" +
+	"\x06before\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x06before*A\n" +
 	"\x04Mode\x12\x14\n" +
 	"\x10MODE_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eMODE_EXCLUSIVE\x10\x01\x12\x0f\n" +
@@ -3910,14 +4126,15 @@ const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\x04Info\x12\x13.dlm.v1.InfoRequest\x1a\x14.dlm.v1.InfoResponse\x124\n" +
 	"\x05Batch\x12\x14.dlm.v1.BatchRequest\x1a\x15.dlm.v1.BatchResponse\x129\n" +
 	"\x06Listen\x12\x15.dlm.v1.ListenRequest\x1a\x16.dlm.v1.ListenResponse0\x01\x124\n" +
-	"\x05Check\x12\x14.dlm.v1.CheckRequest\x1a\x15.dlm.v1.CheckResponse2\xb0\x03\n" +
+	"\x05Check\x12\x14.dlm.v1.CheckRequest\x1a\x15.dlm.v1.CheckResponse2\xfb\x03\n" +
 	"\x0eClusterService\x127\n" +
 	"\x06Status\x12\x15.dlm.v1.StatusRequest\x1a\x16.dlm.v1.StatusResponse\x12@\n" +
 	"\tAddMember\x12\x18.dlm.v1.AddMemberRequest\x1a\x19.dlm.v1.AddMemberResponse\x12I\n" +
 	"\fRemoveMember\x12\x1b.dlm.v1.RemoveMemberRequest\x1a\x1c.dlm.v1.RemoveMemberResponse\x12[\n" +
 	"\x12TransferLeadership\x12!.dlm.v1.TransferLeadershipRequest\x1a\".dlm.v1.TransferLeadershipResponse\x12?\n" +
 	"\bSnapshot\x12\x17.dlm.v1.SnapshotRequest\x1a\x18.dlm.v1.SnapshotResponse0\x01\x12:\n" +
-	"\aRestore\x12\x16.dlm.v1.RestoreRequest\x1a\x17.dlm.v1.RestoreResponseB(Z&github.com/go-dlm/dlm/api/dlm/v1;dlmv1b\x06proto3"
+	"\aRestore\x12\x16.dlm.v1.RestoreRequest\x1a\x17.dlm.v1.RestoreResponse\x12I\n" +
+	"\fShortenPause\x12\x1b.dlm.v1.ShortenPauseRequest\x1a\x1c.dlm.v1.ShortenPauseResponseB(Z&github.com/go-dlm/dlm/api/dlm/v1;dlmv1b\x06proto3"
 
 var (
 	file_dlm_v1_dlm_proto_rawDescOnce sync.Once
@@ -3932,7 +4149,7 @@ func file_dlm_v1_dlm_proto_rawDescGZIP() []byte {
 }
 
 var file_dlm_v1_dlm_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_dlm_v1_dlm_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
+var file_dlm_v1_dlm_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
 var file_dlm_v1_dlm_proto_goTypes = []any{
 	(Mode)(0),                          // 0: dlm.v1.Mode
 	(Reason)(0),                        // 1: dlm.v1.Reason
@@ -3988,23 +4205,27 @@ var file_dlm_v1_dlm_proto_goTypes = []any{
 	(*SnapshotRequest)(nil),            // 51: dlm.v1.SnapshotRequest
 	(*SnapshotResponse)(nil),           // 52: dlm.v1.SnapshotResponse
 	(*RestoreRequest)(nil),             // 53: dlm.v1.RestoreRequest
-	(*RestoreResponse)(nil),            // 54: dlm.v1.RestoreResponse
-	(*Deadlock_Wait)(nil),              // 55: dlm.v1.Deadlock.Wait
-	(*durationpb.Duration)(nil),        // 56: google.protobuf.Duration
+	(*BackupSource)(nil),               // 54: dlm.v1.BackupSource
+	(*RestoreResponse)(nil),            // 55: dlm.v1.RestoreResponse
+	(*ShortenPauseRequest)(nil),        // 56: dlm.v1.ShortenPauseRequest
+	(*ShortenPauseResponse)(nil),       // 57: dlm.v1.ShortenPauseResponse
+	(*Deadlock_Wait)(nil),              // 58: dlm.v1.Deadlock.Wait
+	(*durationpb.Duration)(nil),        // 59: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),      // 60: google.protobuf.Timestamp
 }
 var file_dlm_v1_dlm_proto_depIdxs = []int32{
-	56, // 0: dlm.v1.TryLockRequest.ttl:type_name -> google.protobuf.Duration
+	59, // 0: dlm.v1.TryLockRequest.ttl:type_name -> google.protobuf.Duration
 	0,  // 1: dlm.v1.TryLockRequest.mode:type_name -> dlm.v1.Mode
-	56, // 2: dlm.v1.TryLockResponse.ttl:type_name -> google.protobuf.Duration
-	56, // 3: dlm.v1.TryLockResponse.valid_for:type_name -> google.protobuf.Duration
-	56, // 4: dlm.v1.AcquireRequest.ttl:type_name -> google.protobuf.Duration
+	59, // 2: dlm.v1.TryLockResponse.ttl:type_name -> google.protobuf.Duration
+	59, // 3: dlm.v1.TryLockResponse.valid_for:type_name -> google.protobuf.Duration
+	59, // 4: dlm.v1.AcquireRequest.ttl:type_name -> google.protobuf.Duration
 	0,  // 5: dlm.v1.AcquireRequest.mode:type_name -> dlm.v1.Mode
-	56, // 6: dlm.v1.AcquireRequest.wait:type_name -> google.protobuf.Duration
-	56, // 7: dlm.v1.AcquireResponse.ttl:type_name -> google.protobuf.Duration
-	56, // 8: dlm.v1.AcquireResponse.valid_for:type_name -> google.protobuf.Duration
-	56, // 9: dlm.v1.ExtendRequest.ttl:type_name -> google.protobuf.Duration
-	56, // 10: dlm.v1.ExtendResponse.ttl:type_name -> google.protobuf.Duration
-	56, // 11: dlm.v1.ExtendResponse.valid_for:type_name -> google.protobuf.Duration
+	59, // 6: dlm.v1.AcquireRequest.wait:type_name -> google.protobuf.Duration
+	59, // 7: dlm.v1.AcquireResponse.ttl:type_name -> google.protobuf.Duration
+	59, // 8: dlm.v1.AcquireResponse.valid_for:type_name -> google.protobuf.Duration
+	59, // 9: dlm.v1.ExtendRequest.ttl:type_name -> google.protobuf.Duration
+	59, // 10: dlm.v1.ExtendResponse.ttl:type_name -> google.protobuf.Duration
+	59, // 11: dlm.v1.ExtendResponse.valid_for:type_name -> google.protobuf.Duration
 	17, // 12: dlm.v1.GetResponse.lock:type_name -> dlm.v1.KeyInfo
 	17, // 13: dlm.v1.ListResponse.locks:type_name -> dlm.v1.KeyInfo
 	25, // 14: dlm.v1.ForceReleaseRequest.deadline:type_name -> dlm.v1.NodeTime
@@ -4013,28 +4234,28 @@ var file_dlm_v1_dlm_proto_depIdxs = []int32{
 	18, // 17: dlm.v1.KeyInfo.holders:type_name -> dlm.v1.Holder
 	19, // 18: dlm.v1.KeyInfo.waiters:type_name -> dlm.v1.Waiter
 	0,  // 19: dlm.v1.Holder.mode:type_name -> dlm.v1.Mode
-	56, // 20: dlm.v1.Holder.ttl:type_name -> google.protobuf.Duration
-	56, // 21: dlm.v1.Holder.held:type_name -> google.protobuf.Duration
-	56, // 22: dlm.v1.Holder.remaining:type_name -> google.protobuf.Duration
+	59, // 20: dlm.v1.Holder.ttl:type_name -> google.protobuf.Duration
+	59, // 21: dlm.v1.Holder.held:type_name -> google.protobuf.Duration
+	59, // 22: dlm.v1.Holder.remaining:type_name -> google.protobuf.Duration
 	0,  // 23: dlm.v1.Waiter.mode:type_name -> dlm.v1.Mode
-	56, // 24: dlm.v1.Waiter.waiting:type_name -> google.protobuf.Duration
+	59, // 24: dlm.v1.Waiter.waiting:type_name -> google.protobuf.Duration
 	1,  // 25: dlm.v1.Error.reason:type_name -> dlm.v1.Reason
 	21, // 26: dlm.v1.Error.held:type_name -> dlm.v1.Held
 	22, // 27: dlm.v1.Error.lost:type_name -> dlm.v1.Lost
 	23, // 28: dlm.v1.Error.permits_mismatch:type_name -> dlm.v1.PermitsMismatch
 	24, // 29: dlm.v1.Error.deadlock:type_name -> dlm.v1.Deadlock
 	18, // 30: dlm.v1.Error.removed:type_name -> dlm.v1.Holder
-	56, // 31: dlm.v1.Held.remaining:type_name -> google.protobuf.Duration
-	55, // 32: dlm.v1.Deadlock.cycle:type_name -> dlm.v1.Deadlock.Wait
-	56, // 33: dlm.v1.NodeTime.uptime:type_name -> google.protobuf.Duration
+	59, // 31: dlm.v1.Held.remaining:type_name -> google.protobuf.Duration
+	58, // 32: dlm.v1.Deadlock.cycle:type_name -> dlm.v1.Deadlock.Wait
+	59, // 33: dlm.v1.NodeTime.uptime:type_name -> google.protobuf.Duration
 	28, // 34: dlm.v1.InfoResponse.properties:type_name -> dlm.v1.Properties
 	25, // 35: dlm.v1.InfoResponse.now:type_name -> dlm.v1.NodeTime
-	56, // 36: dlm.v1.Properties.min_ttl:type_name -> google.protobuf.Duration
-	56, // 37: dlm.v1.Properties.liveness_window:type_name -> google.protobuf.Duration
-	56, // 38: dlm.v1.Properties.poll_interval:type_name -> google.protobuf.Duration
+	59, // 36: dlm.v1.Properties.min_ttl:type_name -> google.protobuf.Duration
+	59, // 37: dlm.v1.Properties.liveness_window:type_name -> google.protobuf.Duration
+	59, // 38: dlm.v1.Properties.poll_interval:type_name -> google.protobuf.Duration
 	31, // 39: dlm.v1.BatchRequest.steps:type_name -> dlm.v1.Step
 	25, // 40: dlm.v1.BatchRequest.deadline:type_name -> dlm.v1.NodeTime
-	56, // 41: dlm.v1.BatchRequest.liveness_window:type_name -> google.protobuf.Duration
+	59, // 41: dlm.v1.BatchRequest.liveness_window:type_name -> google.protobuf.Duration
 	25, // 42: dlm.v1.BatchRequest.other_deadlines:type_name -> dlm.v1.NodeTime
 	32, // 43: dlm.v1.BatchResponse.results:type_name -> dlm.v1.StepResult
 	25, // 44: dlm.v1.BatchResponse.now:type_name -> dlm.v1.NodeTime
@@ -4045,60 +4266,69 @@ var file_dlm_v1_dlm_proto_depIdxs = []int32{
 	35, // 49: dlm.v1.Step.downgrade:type_name -> dlm.v1.Lease
 	35, // 50: dlm.v1.StepResult.leases:type_name -> dlm.v1.Lease
 	20, // 51: dlm.v1.StepResult.error:type_name -> dlm.v1.Error
-	56, // 52: dlm.v1.Claim.ttl:type_name -> google.protobuf.Duration
+	59, // 52: dlm.v1.Claim.ttl:type_name -> google.protobuf.Duration
 	0,  // 53: dlm.v1.Claim.mode:type_name -> dlm.v1.Mode
 	33, // 54: dlm.v1.Claims.claims:type_name -> dlm.v1.Claim
-	56, // 55: dlm.v1.Lease.ttl:type_name -> google.protobuf.Duration
+	59, // 55: dlm.v1.Lease.ttl:type_name -> google.protobuf.Duration
 	0,  // 56: dlm.v1.Lease.mode:type_name -> dlm.v1.Mode
-	56, // 57: dlm.v1.Lease.age:type_name -> google.protobuf.Duration
+	59, // 57: dlm.v1.Lease.age:type_name -> google.protobuf.Duration
 	38, // 58: dlm.v1.ListenResponse.events:type_name -> dlm.v1.Event
 	2,  // 59: dlm.v1.Event.kind:type_name -> dlm.v1.Event.Kind
 	35, // 60: dlm.v1.Event.lease:type_name -> dlm.v1.Lease
 	20, // 61: dlm.v1.Event.error:type_name -> dlm.v1.Error
 	41, // 62: dlm.v1.CheckResponse.findings:type_name -> dlm.v1.Finding
 	44, // 63: dlm.v1.StatusResponse.members:type_name -> dlm.v1.Member
-	56, // 64: dlm.v1.StatusResponse.grants_paused:type_name -> google.protobuf.Duration
+	59, // 64: dlm.v1.StatusResponse.grants_paused:type_name -> google.protobuf.Duration
 	44, // 65: dlm.v1.AddMemberResponse.member:type_name -> dlm.v1.Member
-	56, // 66: dlm.v1.RestoreRequest.grant_delay:type_name -> google.protobuf.Duration
-	3,  // 67: dlm.v1.LockService.TryLock:input_type -> dlm.v1.TryLockRequest
-	5,  // 68: dlm.v1.LockService.Acquire:input_type -> dlm.v1.AcquireRequest
-	7,  // 69: dlm.v1.LockService.Extend:input_type -> dlm.v1.ExtendRequest
-	9,  // 70: dlm.v1.LockService.Release:input_type -> dlm.v1.ReleaseRequest
-	11, // 71: dlm.v1.LockService.Get:input_type -> dlm.v1.GetRequest
-	13, // 72: dlm.v1.LockService.List:input_type -> dlm.v1.ListRequest
-	15, // 73: dlm.v1.LockService.ForceRelease:input_type -> dlm.v1.ForceReleaseRequest
-	26, // 74: dlm.v1.DriverService.Info:input_type -> dlm.v1.InfoRequest
-	29, // 75: dlm.v1.DriverService.Batch:input_type -> dlm.v1.BatchRequest
-	36, // 76: dlm.v1.DriverService.Listen:input_type -> dlm.v1.ListenRequest
-	39, // 77: dlm.v1.DriverService.Check:input_type -> dlm.v1.CheckRequest
-	42, // 78: dlm.v1.ClusterService.Status:input_type -> dlm.v1.StatusRequest
-	45, // 79: dlm.v1.ClusterService.AddMember:input_type -> dlm.v1.AddMemberRequest
-	47, // 80: dlm.v1.ClusterService.RemoveMember:input_type -> dlm.v1.RemoveMemberRequest
-	49, // 81: dlm.v1.ClusterService.TransferLeadership:input_type -> dlm.v1.TransferLeadershipRequest
-	51, // 82: dlm.v1.ClusterService.Snapshot:input_type -> dlm.v1.SnapshotRequest
-	53, // 83: dlm.v1.ClusterService.Restore:input_type -> dlm.v1.RestoreRequest
-	4,  // 84: dlm.v1.LockService.TryLock:output_type -> dlm.v1.TryLockResponse
-	6,  // 85: dlm.v1.LockService.Acquire:output_type -> dlm.v1.AcquireResponse
-	8,  // 86: dlm.v1.LockService.Extend:output_type -> dlm.v1.ExtendResponse
-	10, // 87: dlm.v1.LockService.Release:output_type -> dlm.v1.ReleaseResponse
-	12, // 88: dlm.v1.LockService.Get:output_type -> dlm.v1.GetResponse
-	14, // 89: dlm.v1.LockService.List:output_type -> dlm.v1.ListResponse
-	16, // 90: dlm.v1.LockService.ForceRelease:output_type -> dlm.v1.ForceReleaseResponse
-	27, // 91: dlm.v1.DriverService.Info:output_type -> dlm.v1.InfoResponse
-	30, // 92: dlm.v1.DriverService.Batch:output_type -> dlm.v1.BatchResponse
-	37, // 93: dlm.v1.DriverService.Listen:output_type -> dlm.v1.ListenResponse
-	40, // 94: dlm.v1.DriverService.Check:output_type -> dlm.v1.CheckResponse
-	43, // 95: dlm.v1.ClusterService.Status:output_type -> dlm.v1.StatusResponse
-	46, // 96: dlm.v1.ClusterService.AddMember:output_type -> dlm.v1.AddMemberResponse
-	48, // 97: dlm.v1.ClusterService.RemoveMember:output_type -> dlm.v1.RemoveMemberResponse
-	50, // 98: dlm.v1.ClusterService.TransferLeadership:output_type -> dlm.v1.TransferLeadershipResponse
-	52, // 99: dlm.v1.ClusterService.Snapshot:output_type -> dlm.v1.SnapshotResponse
-	54, // 100: dlm.v1.ClusterService.Restore:output_type -> dlm.v1.RestoreResponse
-	84, // [84:101] is the sub-list for method output_type
-	67, // [67:84] is the sub-list for method input_type
-	67, // [67:67] is the sub-list for extension type_name
-	67, // [67:67] is the sub-list for extension extendee
-	0,  // [0:67] is the sub-list for field type_name
+	59, // 66: dlm.v1.RestoreRequest.grant_delay:type_name -> google.protobuf.Duration
+	54, // 67: dlm.v1.RestoreRequest.source:type_name -> dlm.v1.BackupSource
+	59, // 68: dlm.v1.BackupSource.longest_lease:type_name -> google.protobuf.Duration
+	60, // 69: dlm.v1.BackupSource.taken:type_name -> google.protobuf.Timestamp
+	59, // 70: dlm.v1.RestoreResponse.grant_delay:type_name -> google.protobuf.Duration
+	59, // 71: dlm.v1.RestoreResponse.grants_paused:type_name -> google.protobuf.Duration
+	59, // 72: dlm.v1.ShortenPauseRequest.remaining:type_name -> google.protobuf.Duration
+	59, // 73: dlm.v1.ShortenPauseResponse.before:type_name -> google.protobuf.Duration
+	3,  // 74: dlm.v1.LockService.TryLock:input_type -> dlm.v1.TryLockRequest
+	5,  // 75: dlm.v1.LockService.Acquire:input_type -> dlm.v1.AcquireRequest
+	7,  // 76: dlm.v1.LockService.Extend:input_type -> dlm.v1.ExtendRequest
+	9,  // 77: dlm.v1.LockService.Release:input_type -> dlm.v1.ReleaseRequest
+	11, // 78: dlm.v1.LockService.Get:input_type -> dlm.v1.GetRequest
+	13, // 79: dlm.v1.LockService.List:input_type -> dlm.v1.ListRequest
+	15, // 80: dlm.v1.LockService.ForceRelease:input_type -> dlm.v1.ForceReleaseRequest
+	26, // 81: dlm.v1.DriverService.Info:input_type -> dlm.v1.InfoRequest
+	29, // 82: dlm.v1.DriverService.Batch:input_type -> dlm.v1.BatchRequest
+	36, // 83: dlm.v1.DriverService.Listen:input_type -> dlm.v1.ListenRequest
+	39, // 84: dlm.v1.DriverService.Check:input_type -> dlm.v1.CheckRequest
+	42, // 85: dlm.v1.ClusterService.Status:input_type -> dlm.v1.StatusRequest
+	45, // 86: dlm.v1.ClusterService.AddMember:input_type -> dlm.v1.AddMemberRequest
+	47, // 87: dlm.v1.ClusterService.RemoveMember:input_type -> dlm.v1.RemoveMemberRequest
+	49, // 88: dlm.v1.ClusterService.TransferLeadership:input_type -> dlm.v1.TransferLeadershipRequest
+	51, // 89: dlm.v1.ClusterService.Snapshot:input_type -> dlm.v1.SnapshotRequest
+	53, // 90: dlm.v1.ClusterService.Restore:input_type -> dlm.v1.RestoreRequest
+	56, // 91: dlm.v1.ClusterService.ShortenPause:input_type -> dlm.v1.ShortenPauseRequest
+	4,  // 92: dlm.v1.LockService.TryLock:output_type -> dlm.v1.TryLockResponse
+	6,  // 93: dlm.v1.LockService.Acquire:output_type -> dlm.v1.AcquireResponse
+	8,  // 94: dlm.v1.LockService.Extend:output_type -> dlm.v1.ExtendResponse
+	10, // 95: dlm.v1.LockService.Release:output_type -> dlm.v1.ReleaseResponse
+	12, // 96: dlm.v1.LockService.Get:output_type -> dlm.v1.GetResponse
+	14, // 97: dlm.v1.LockService.List:output_type -> dlm.v1.ListResponse
+	16, // 98: dlm.v1.LockService.ForceRelease:output_type -> dlm.v1.ForceReleaseResponse
+	27, // 99: dlm.v1.DriverService.Info:output_type -> dlm.v1.InfoResponse
+	30, // 100: dlm.v1.DriverService.Batch:output_type -> dlm.v1.BatchResponse
+	37, // 101: dlm.v1.DriverService.Listen:output_type -> dlm.v1.ListenResponse
+	40, // 102: dlm.v1.DriverService.Check:output_type -> dlm.v1.CheckResponse
+	43, // 103: dlm.v1.ClusterService.Status:output_type -> dlm.v1.StatusResponse
+	46, // 104: dlm.v1.ClusterService.AddMember:output_type -> dlm.v1.AddMemberResponse
+	48, // 105: dlm.v1.ClusterService.RemoveMember:output_type -> dlm.v1.RemoveMemberResponse
+	50, // 106: dlm.v1.ClusterService.TransferLeadership:output_type -> dlm.v1.TransferLeadershipResponse
+	52, // 107: dlm.v1.ClusterService.Snapshot:output_type -> dlm.v1.SnapshotResponse
+	55, // 108: dlm.v1.ClusterService.Restore:output_type -> dlm.v1.RestoreResponse
+	57, // 109: dlm.v1.ClusterService.ShortenPause:output_type -> dlm.v1.ShortenPauseResponse
+	92, // [92:110] is the sub-list for method output_type
+	74, // [74:92] is the sub-list for method input_type
+	74, // [74:74] is the sub-list for extension type_name
+	74, // [74:74] is the sub-list for extension extendee
+	0,  // [0:74] is the sub-list for field type_name
 }
 
 func init() { file_dlm_v1_dlm_proto_init() }
@@ -4125,7 +4355,7 @@ func file_dlm_v1_dlm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dlm_v1_dlm_proto_rawDesc), len(file_dlm_v1_dlm_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   53,
+			NumMessages:   56,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -27,6 +27,7 @@ var audited = map[string]string{
 	dlmv1connect.ClusterServiceTransferLeadershipProcedure: "transfer-leadership",
 	dlmv1connect.ClusterServiceSnapshotProcedure:           "snapshot",
 	dlmv1connect.ClusterServiceRestoreProcedure:            "restore",
+	dlmv1connect.ClusterServiceShortenPauseProcedure:       "shorten-pause",
 }
 
 // maxAuditRequest truncates only requests that are too large to be valid.

@@ -77,6 +77,9 @@ const (
 	ClusterServiceSnapshotProcedure = "/dlm.v1.ClusterService/Snapshot"
 	// ClusterServiceRestoreProcedure is the fully-qualified name of the ClusterService's Restore RPC.
 	ClusterServiceRestoreProcedure = "/dlm.v1.ClusterService/Restore"
+	// ClusterServiceShortenPauseProcedure is the fully-qualified name of the ClusterService's
+	// ShortenPause RPC.
+	ClusterServiceShortenPauseProcedure = "/dlm.v1.ClusterService/ShortenPause"
 )
 
 // LockServiceClient is a client for the dlm.v1.LockService service.
@@ -529,6 +532,8 @@ type ClusterServiceClient interface {
 	Snapshot(context.Context, *v1.SnapshotRequest) (*connect.ServerStreamForClient[v1.SnapshotResponse], error)
 	// Restore raises the token counter and pauses new grants.
 	Restore(context.Context, *v1.RestoreRequest) (*v1.RestoreResponse, error)
+	// ShortenPause ends the pause after a restore sooner. All members must be running.
+	ShortenPause(context.Context, *v1.ShortenPauseRequest) (*v1.ShortenPauseResponse, error)
 }
 
 // NewClusterServiceClient constructs a client for the dlm.v1.ClusterService service. By default, it
@@ -578,6 +583,12 @@ func NewClusterServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(clusterServiceMethods.ByName("Restore")),
 			connect.WithClientOptions(opts...),
 		),
+		shortenPause: connect.NewClient[v1.ShortenPauseRequest, v1.ShortenPauseResponse](
+			httpClient,
+			baseURL+ClusterServiceShortenPauseProcedure,
+			connect.WithSchema(clusterServiceMethods.ByName("ShortenPause")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -589,6 +600,7 @@ type clusterServiceClient struct {
 	transferLeadership *connect.Client[v1.TransferLeadershipRequest, v1.TransferLeadershipResponse]
 	snapshot           *connect.Client[v1.SnapshotRequest, v1.SnapshotResponse]
 	restore            *connect.Client[v1.RestoreRequest, v1.RestoreResponse]
+	shortenPause       *connect.Client[v1.ShortenPauseRequest, v1.ShortenPauseResponse]
 }
 
 // Status calls dlm.v1.ClusterService.Status.
@@ -641,6 +653,15 @@ func (c *clusterServiceClient) Restore(ctx context.Context, req *v1.RestoreReque
 	return nil, err
 }
 
+// ShortenPause calls dlm.v1.ClusterService.ShortenPause.
+func (c *clusterServiceClient) ShortenPause(ctx context.Context, req *v1.ShortenPauseRequest) (*v1.ShortenPauseResponse, error) {
+	response, err := c.shortenPause.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // ClusterServiceHandler is an implementation of the dlm.v1.ClusterService service.
 type ClusterServiceHandler interface {
 	// Status describes the members. It works without a leader.
@@ -655,6 +676,8 @@ type ClusterServiceHandler interface {
 	Snapshot(context.Context, *v1.SnapshotRequest, *connect.ServerStream[v1.SnapshotResponse]) error
 	// Restore raises the token counter and pauses new grants.
 	Restore(context.Context, *v1.RestoreRequest) (*v1.RestoreResponse, error)
+	// ShortenPause ends the pause after a restore sooner. All members must be running.
+	ShortenPause(context.Context, *v1.ShortenPauseRequest) (*v1.ShortenPauseResponse, error)
 }
 
 // NewClusterServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -700,6 +723,12 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 		connect.WithSchema(clusterServiceMethods.ByName("Restore")),
 		connect.WithHandlerOptions(opts...),
 	)
+	clusterServiceShortenPauseHandler := connect.NewUnaryHandlerSimple(
+		ClusterServiceShortenPauseProcedure,
+		svc.ShortenPause,
+		connect.WithSchema(clusterServiceMethods.ByName("ShortenPause")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/dlm.v1.ClusterService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case ClusterServiceStatusProcedure:
@@ -714,6 +743,8 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 			clusterServiceSnapshotHandler.ServeHTTP(w, r)
 		case ClusterServiceRestoreProcedure:
 			clusterServiceRestoreHandler.ServeHTTP(w, r)
+		case ClusterServiceShortenPauseProcedure:
+			clusterServiceShortenPauseHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -745,4 +776,8 @@ func (UnimplementedClusterServiceHandler) Snapshot(context.Context, *v1.Snapshot
 
 func (UnimplementedClusterServiceHandler) Restore(context.Context, *v1.RestoreRequest) (*v1.RestoreResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dlm.v1.ClusterService.Restore is not implemented"))
+}
+
+func (UnimplementedClusterServiceHandler) ShortenPause(context.Context, *v1.ShortenPauseRequest) (*v1.ShortenPauseResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dlm.v1.ClusterService.ShortenPause is not implemented"))
 }

@@ -18,8 +18,11 @@ const (
 	MaxTokenFloor int64 = 9e15
 )
 
-// The version covers the layout of an entry and its effect on the state.
-var entryFormat = wire.Format{Name: "log entry", Magic: "DLME", Version: 1}
+// EntryVersion is the latest version of an entry that this build applies. The
+// version covers the layout and the effect on the state. Version 2 adds [ShortenPause].
+const EntryVersion = 2
+
+var entryFormat = wire.Format{Name: "log entry", Magic: "DLME", Version: EntryVersion, Oldest: 1}
 
 // Kind selects what an [Op] does. The values are stored.
 type Kind uint8
@@ -37,7 +40,17 @@ const (
 	Restore
 	// Initialize is Restore for a new cluster. Later it has no effect.
 	Initialize
+	// ShortenPause ends the pause after TTL, unless it ends earlier.
+	ShortenPause
 )
+
+// Version returns the oldest entry version that has the kind.
+func (k Kind) Version() uint8 {
+	if k == ShortenPause {
+		return 2
+	}
+	return 1
+}
 
 // Op is one atomic step.
 type Op struct {
@@ -71,8 +84,16 @@ type Entry struct {
 	Ops    []Op
 }
 
-// Encode returns the entry as it is stored in the log.
-func (e *Entry) Encode() []byte { return entryFormat.Encode(e.layout) }
+// Encode returns the entry as it is stored in the log, in the oldest version that
+// has its steps.
+func (e *Entry) Encode() []byte {
+	format := entryFormat
+	format.Version = format.Oldest
+	for i := range e.Ops {
+		format.Version = max(format.Version, e.Ops[i].Kind.Version())
+	}
+	return format.Encode(e.layout)
+}
 
 // DecodeEntry reverses [Entry.Encode].
 func DecodeEntry(data []byte) (*Entry, error) {
@@ -140,7 +161,7 @@ func (op *Op) Validate() error {
 		return validateNames(&op.Request)
 	case Release, Downgrade, ForceRelease:
 		return validateNames(&op.Request)
-	case Restore, Initialize:
+	case Restore, Initialize, ShortenPause:
 		if op.Token < 0 || op.Token > MaxTokenFloor {
 			return invalidf("token floor is %d, must be between 0 and %d", op.Token, MaxTokenFloor)
 		}

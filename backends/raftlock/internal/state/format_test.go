@@ -87,9 +87,9 @@ func checkRefusals[T any](t *testing.T, data []byte, decode func([]byte) (T, err
 			}
 		}
 	}
-	data[4]++
+	data[4] = EntryVersion + 1
 	if _, err := decode(withChecksum(withoutChecksum(data))); !errors.Is(err, wire.ErrVersion) {
-		t.Errorf("version 2: %v", err)
+		t.Errorf("a later version: %v", err)
 	}
 }
 

@@ -26,6 +26,8 @@ func (m *Machine) applyOp(step *lockrules.Step, op *Op) Result {
 			m.table.LastToken = max(m.table.LastToken, op.Token, 1)
 			m.pausedUntil = max(m.pausedUntil, m.now+op.TTL)
 		}
+	case ShortenPause:
+		m.pausedUntil -= max(m.pausedUntil-m.now-op.TTL, 0)
 	}
 	return Result{}
 }

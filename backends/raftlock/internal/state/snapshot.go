@@ -22,13 +22,14 @@ type Snapshot struct {
 	token, ticket int64              // the last ones issued
 	records       []lockrules.Record // by due time
 	ended         []ending
+	leaderTTL     time.Duration // Limits.TTL of the last entry; not stored
 }
 
 // Snapshot copies the state.
 func (m *Machine) Snapshot() *Snapshot {
 	return &Snapshot{
 		counters: m.counters, token: m.table.LastToken, ticket: m.table.LastTicket,
-		records: m.table.Copy(), ended: slices.Clone(m.ended.history),
+		records: m.table.Copy(), ended: slices.Clone(m.ended.history), leaderTTL: m.limits.TTL,
 	}
 }
 
@@ -49,6 +50,9 @@ func DecodeSnapshot(data []byte) (*Snapshot, error) {
 	return s, snapshotFormat.Decode(data, s.layout)
 }
 
+// Index returns the index of the last entry in the snapshot.
+func (s *Snapshot) Index() uint64 { return s.index }
+
 // LastToken returns the highest token issued before the snapshot.
 func (s *Snapshot) LastToken() int64 { return s.token }
 
@@ -62,7 +66,13 @@ func Load(data []byte) (*Machine, error) {
 	if err != nil {
 		return nil, err
 	}
+	return s.Machine()
+}
+
+// Machine returns a machine in the state of the snapshot, which it uses up.
+func (s *Snapshot) Machine() (*Machine, error) {
 	m := New()
+	m.limits.TTL = s.leaderTTL
 	m.counters, m.table.LastToken, m.table.LastTicket = s.counters, s.token, s.ticket
 	for _, e := range s.ended {
 		m.ended.add(e)

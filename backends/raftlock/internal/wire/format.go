@@ -2,6 +2,7 @@ package wire
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -28,6 +29,8 @@ type Format struct {
 	Name    string // for errors
 	Magic   string
 	Version uint8
+	// Oldest, if not zero, is an earlier version from which on all have this layout.
+	Oldest uint8
 }
 
 // Encode returns an envelope with the fields that layout visits.
@@ -48,7 +51,7 @@ func (f Format) Decode(data []byte, layout func(*Codec)) error {
 		return fmt.Errorf("%w: not a %s", ErrDamaged, f.Name)
 	case !bytes.Equal(Checksum(data[:end]), data[end:]):
 		return fmt.Errorf("%w: %s has a wrong checksum", ErrDamaged, f.Name)
-	case data[start-1] != f.Version:
+	case data[start-1] > f.Version || data[start-1] < cmp.Or(f.Oldest, f.Version):
 		return fmt.Errorf("%w: %s has version %d and this build reads version %d; upgrade dlm",
 			ErrVersion, f.Name, data[start-1], f.Version)
 	}
