@@ -9,6 +9,7 @@ import (
 
 	"github.com/go-dlm/dlm/backends/raftlock/internal/link"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/certs"
 )
 
 // lagWarning is the number of entries by which a healthy member may trail.
@@ -27,6 +28,8 @@ func (b *Backend) Check(ctx context.Context) ([]driver.Finding, error) {
 	for _, m := range members {
 		findings = append(findings, n.checkMember(m, newestApplied(members)))
 	}
+	n.blameCertificates(findings, members)
+	findings = append(findings, n.memberFindings(ctx, members)...)
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
@@ -84,8 +87,8 @@ func (n *Node) checkPeerSecurity() driver.Finding {
 	switch host, _, _ := splitAddr(n.cfg.Listener.Addr().String()); {
 	case n.cfg.TLS != nil:
 		f.Detail = "peers use mutual TLS"
-		if err := n.cfg.TLS.verifyOwnCertificate(); err != nil {
-			f.Severity, f.Detail, f.Fix = driver.SeverityCritical, err.Error(), "replace the node's peer certificate"
+		if _, err := n.cfg.TLS.Verify(); err != nil {
+			f.Severity, f.Detail, f.Fix = driver.SeverityCritical, err.Error(), certs.RenewalAdvice
 		}
 	case net.ParseIP(host).IsLoopback():
 		f.Detail = "the peer port listens on loopback only"

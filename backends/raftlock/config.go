@@ -16,6 +16,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/state"
+	"github.com/go-dlm/dlm/driver"
 )
 
 // Config configures a [Node]. Only Dir is required.
@@ -74,6 +75,10 @@ type Config struct {
 	// may stay set. The node stops if its cluster was created without it.
 	Restore *Backup
 
+	// Findings, if not nil, reports on the program around this node. [Backend.Check]
+	// on any member includes the result. It must not block.
+	Findings func() []driver.Finding
+
 	// Logger receives the node's log. Nil discards it.
 	Logger *slog.Logger
 
@@ -102,7 +107,7 @@ func (c *Config) Validate() error {
 	errs.addIf(c.MaxWaiters < 0, "MaxWaiters", "must not be negative")
 	errs.addIf(c.HeartbeatTimeout != 0 && (c.HeartbeatTimeout < 50*time.Millisecond || c.HeartbeatTimeout > time.Minute),
 		"HeartbeatTimeout", "is %v, must be between 50ms and 1m", c.HeartbeatTimeout)
-	errs.addIf(c.TLS != nil && (c.TLS.Certificate == nil || c.TLS.CAs == nil), "TLS", "needs a certificate and CAs")
+	errs.addIf(c.TLS != nil && (c.TLS.Certificate == nil || c.TLS.CAs == nil && c.TLS.CASource == nil), "TLS", "needs a certificate and CAs")
 	errs.addIf(c.Restore != nil && c.Restore.validate() != nil,
 		"Restore", "needs a token floor between 0 and %d and a grant delay between 0 and %v", state.MaxTokenFloor, dlm.MaxTTL)
 	c.validateListen(&errs)
@@ -159,7 +164,7 @@ func (c *Config) prepare() (err error) {
 		return err
 	}
 	if c.TLS != nil {
-		if err := c.TLS.verifyOwnCertificate(); err != nil {
+		if _, err := c.TLS.Verify(); err != nil {
 			return &ConfigError{Field: "TLS", Problem: "has a certificate that peers would refuse: " + err.Error()}
 		}
 	}

@@ -68,6 +68,10 @@ type nodeInfo struct {
 	WriteLatency time.Duration `json:"write_latency,omitempty"`
 	Writing      bool          `json:"writing,omitempty"`    // so the latency may turn out higher
 	ReadLinks    bool          `json:"read_links,omitempty"` // it serves peer.Reads
+
+	// HasFindings says that the node knows actionFindings, which returns Findings.
+	HasFindings bool             `json:"has_findings,omitempty"`
+	Findings    []driver.Finding `json:"findings,omitempty"`
 }
 
 func (n *Node) info() nodeInfo {
@@ -81,7 +85,7 @@ func (n *Node) info() nodeInfo {
 		Standalone: n.cfg.standalone(), Peers: n.cfg.Peers, Restore: n.origin, Limits: n.cfg.limits(),
 		Applied: n.fsm.stats().Index, LastIndex: n.raft.LastIndex(), EntryVersion: state.EntryVersion,
 		Instance: n.instance, Uptime: time.Since(n.startedAt), Members: members, Alone: n.alone(), Copy: n.isCopy.Load(),
-		WriteLatency: n.disk.latency(), Writing: n.disk.writing(), ReadLinks: true,
+		WriteLatency: n.disk.latency(), Writing: n.disk.writing(), ReadLinks: true, HasFindings: true,
 	}
 }
 
@@ -192,6 +196,9 @@ func (n *Node) serveControl(conn net.Conn) {
 }
 
 func (n *Node) execute(ctx context.Context, req controlRequest) (nodeInfo, error) {
+	if req.Action == actionFindings {
+		return nodeInfo{Findings: n.ownFindings()}, nil
+	}
 	if req.Action == actionProbe {
 		return n.answerProbe(req.Sender), nil
 	}

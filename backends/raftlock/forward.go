@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"time"
 
@@ -102,6 +103,9 @@ func (n *Node) unavailable(ctx context.Context) error {
 			reason += ": " + joinErr.Error()
 		} else if r := n.currentRefusal(); r != nil && r.conflict {
 			reason += ": " + r.cause
+		}
+		if problem := n.certificateProblem(); !strings.Contains(reason, problem) {
+			reason += ": " + problem
 		}
 		err = fmt.Errorf("%w: node %s %s", ErrNoLeader, n.self.Name, reason)
 	}

@@ -65,6 +65,8 @@ type Node struct {
 	readLink atomic.Pointer[link.Client] // to the leader
 	reloadMu sync.Mutex
 
+	certificateErr atomic.Pointer[certificateError] // of the latest dial that had one
+
 	clusterMu sync.Mutex
 	cluster   storage.Cluster
 }
@@ -104,7 +106,7 @@ func startOn(cfg Config, store *storage.Store, policy compaction) (*Node, error)
 	n.snapshots, n.memberTTL = &repairingSnapshots{SnapshotStore: store.Snapshots, node: n}, storage.OpenMemberTTL(store.Log)
 	n.stream = newStreamLayer(n)
 	n.port = peer.NewPort(peer.Config{
-		ID: n.self.ID, Listener: cfg.Listener, Dial: cfg.Dial, TLS: cfg.TLS.config(), Timeout: cfg.probeTimeout(),
+		ID: n.self.ID, Listener: cfg.Listener, Dial: cfg.Dial, TLS: cfg.TLS.config, Timeout: cfg.probeTimeout(),
 		Route: n.route, Misdirected: n.noteClaim,
 		Refused: func(err error) { n.libLog.Error("refused a peer connection", "error", err) },
 	})
@@ -184,6 +186,7 @@ func (n *Node) run() {
 		tasks.Go(task)
 	}
 	tasks.Go(n.watchPeers)
+	tasks.Go(n.closeUntrusted)
 	tasks.Wait()
 	n.port.Close()
 	n.port.Wait()

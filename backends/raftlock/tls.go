@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"fmt"
-	"os"
 	"slices"
+	"sync/atomic"
+
+	"github.com/go-dlm/dlm/internal/certs"
+	"github.com/go-dlm/dlm/internal/reload"
 )
 
 // DefaultPeerName is the default of [PeerTLS.Name].
@@ -24,40 +26,78 @@ type PeerTLS struct {
 	// wildcard. It tells nodes from other users of the same CA, such as API
 	// clients. It defaults to [DefaultPeerName].
 	Name string
+	// CASource replaces CAs. It is called for each handshake and once a second, and
+	// must not return nil. Connections that a removed CA verified are closed.
+	CASource func() *x509.CertPool
+
+	loadedCAs *x509.CertPool // a copy of what LoadPeerTLS put into CAs
 }
 
-// LoadPeerTLS reads PEM files. The certificate and key are read again for each
-// handshake, so they can be replaced while the node runs.
+// LoadPeerTLS reads PEM files. They are read again for each handshake, so they can be
+// replaced while the node runs. While a file is missing or incomplete, or the
+// certificate does not match the key, the previous contents stay in use.
+//
+// If the caller changes CAs, the CA file is not read again.
 func LoadPeerTLS(certFile, keyFile, caFile string) (*PeerTLS, error) {
-	t := &PeerTLS{CAs: x509.NewCertPool(), Certificate: func() (*tls.Certificate, error) {
-		cert, err := tls.LoadX509KeyPair(certFile, keyFile)
-		return &cert, err
-	}}
-	if _, err := t.Certificate(); err != nil {
+	pair, err := rereading(func(contents [][]byte) (*tls.Certificate, error) {
+		return certs.ParseKeyPair(contents[0], contents[1])
+	}, certFile, keyFile)
+	if err != nil {
 		return nil, fmt.Errorf("raftlock: peer certificate %q: %w", certFile, err)
 	}
-	pem, err := os.ReadFile(caFile)
+	cas, err := rereading(func(contents [][]byte) (*x509.CertPool, error) {
+		bundle, err := certs.ParseBundle(contents[0])
+		if err != nil {
+			return nil, fmt.Errorf("%q holds no PEM certificate", caFile)
+		}
+		return certs.Pool(bundle...), nil
+	}, caFile)
 	if err != nil {
 		return nil, fmt.Errorf("raftlock: peer CA: %w", err)
 	}
-	if !t.CAs.AppendCertsFromPEM(pem) {
-		return nil, fmt.Errorf("raftlock: peer CA: %q holds no PEM certificate", caFile)
-	}
-	return t, nil
+	loaded := cas()
+	return &PeerTLS{
+		Certificate: func() (*tls.Certificate, error) { return pair(), nil },
+		CAs:         loaded.Clone(), CASource: cas, loadedCAs: loaded,
+	}, nil
+}
+
+// rereading returns a function that yields the last valid contents of PEM files.
+func rereading[T any](parse func(contents [][]byte) (*T, error), paths ...string) (func() *T, error) {
+	var current atomic.Pointer[T]
+	files, err := reload.Load(reload.Spec{Paths: paths, Complete: certs.CheckComplete, Apply: func(contents [][]byte) error {
+		value, err := parse(contents)
+		if err == nil {
+			current.Store(value)
+		}
+		return err
+	}})
+	return func() *T {
+		_ = files.Reload() // Check reports the certificate that stays in use
+		return current.Load()
+	}, err
 }
 
 func (t *PeerTLS) name() string { return cmp.Or(t.Name, DefaultPeerName) }
 
-// config returns the settings for both ends of a connection, or nil without TLS.
+func (t *PeerTLS) roots() *x509.CertPool {
+	if t.CASource == nil || t.loadedCAs != nil && !t.loadedCAs.Equal(t.CAs) {
+		return t.CAs
+	}
+	return t.CASource()
+}
+
+// config returns the settings for either end of a new connection, or nil without TLS.
 func (t *PeerTLS) config() *tls.Config {
 	if t == nil {
 		return nil
 	}
+	roots := cmp.Or(t.roots(), x509.NewCertPool()) // nil would trust the system's CAs
 	return &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		ServerName:             t.name(),
-		RootCAs:                t.CAs,
-		ClientCAs:              t.CAs,
+		RootCAs:                roots,
+		ClientCAs:              roots,
 		ClientAuth:             tls.RequireAndVerifyClientCert,
 		SessionTicketsDisabled: true,
 		GetCertificate:         func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return t.Certificate() },
@@ -68,30 +108,25 @@ func (t *PeerTLS) config() *tls.Config {
 
 func (t *PeerTLS) verifyName(cert *x509.Certificate) error {
 	if !slices.Contains(cert.DNSNames, t.name()) {
-		return fmt.Errorf("certificate %q lacks the DNS name %q", cert.Subject.CommonName, t.name())
+		return fmt.Errorf("%s lacks the DNS name %q", certs.Describe(cert), t.name())
 	}
 	return nil
 }
 
-// verifyOwnCertificate applies the checks that other nodes will.
-func (t *PeerTLS) verifyOwnCertificate() error {
-	cert, err := t.Certificate()
+// Verify applies the checks that other nodes will to this node's certificate, as
+// [Start] does. It returns the chain from the certificate to its CA. After an error
+// that chain may be incomplete or empty.
+func (t *PeerTLS) Verify() ([]*x509.Certificate, error) {
+	pair, err := t.Certificate()
 	if err != nil {
-		return err
+		return nil, err
 	}
-	chain, err := x509.ParseCertificates(slices.Concat(cert.Certificate...))
-	if err != nil || len(chain) == 0 {
-		return cmp.Or(err, errors.New("the certificate is empty"))
+	presented, err := certs.Chain(pair)
+	if err != nil {
+		return nil, err
 	}
-	opts := x509.VerifyOptions{Roots: t.CAs, Intermediates: x509.NewCertPool()}
-	for _, c := range chain[1:] {
-		opts.Intermediates.AddCert(c)
-	}
-	for _, usage := range []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth} {
-		opts.KeyUsages = []x509.ExtKeyUsage{usage}
-		if _, err := chain[0].Verify(opts); err != nil {
-			return err
-		}
-	}
-	return t.verifyName(chain[0])
+	roots := t.config().RootCAs
+	chain, serverErr := certs.Verify(presented, roots, x509.ExtKeyUsageServerAuth)
+	_, clientErr := certs.Verify(presented, roots, x509.ExtKeyUsageClientAuth)
+	return chain, cmp.Or(serverErr, clientErr, t.verifyName(presented[0]))
 }

@@ -54,7 +54,7 @@ func loadFromFiles(t *testing.T, dir string, ca, cert *tls.Certificate) *PeerTLS
 
 // handshake connects to a node as a peer would.
 func handshake(n *Node, conf *tls.Config) error {
-	port := peer.NewPort(peer.Config{ID: "test", Dial: n.cfg.Dial, TLS: conf, Timeout: time.Minute})
+	port := peer.NewPort(peer.Config{ID: "test", Dial: n.cfg.Dial, TLS: func() *tls.Config { return conf }, Timeout: time.Minute})
 	defer port.Close()
 	_, err := port.Dial(context.Background(), n.Addr(), peer.Hello{Service: peer.Control})
 	return err

@@ -55,7 +55,7 @@ func (n *Node) dial(ctx context.Context, to endpoint, service peer.Service) (net
 	if err != nil && to.ID != "" {
 		n.book.refreshAfter(n.cfg.HeartbeatTimeout)
 	}
-	return conn, err
+	return conn, n.explainHandshake(n.book.locate(to), err)
 }
 
 // route picks the handler of an incoming connection.

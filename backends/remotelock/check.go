@@ -12,6 +12,7 @@ import (
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/apiconv"
+	"github.com/go-dlm/dlm/internal/certs"
 )
 
 // Check implements [driver.Checker]. It reports on each node and on the store.
@@ -28,7 +29,7 @@ func (b *Backend) Check(ctx context.Context) ([]driver.Finding, error) {
 			Check: "cluster", Severity: driver.SeverityCritical, Detail: err.Error(), Fix: "List only the nodes of one cluster.",
 		})
 	}
-	findings = append(findings, b.checkStore(ctx)...)
+	findings = slices.Concat(findings, b.checkCertificates(probes), b.checkStore(ctx))
 	return findings, b.nodes.check(ctx)
 }
 
@@ -44,6 +45,9 @@ func (b *Backend) checkNode(p probe) driver.Finding {
 	f := driver.Finding{Check: "daemon", Server: p.addr, Severity: driver.SeverityWarning}
 	if p.err != nil {
 		f.Detail, f.Fix = p.err.Error(), "Start the node, or remove it from the endpoints."
+		if errors.As(p.err, new(*certs.DateError)) {
+			f.Severity, f.Fix = driver.SeverityCritical, certs.RenewalAdvice
+		}
 		return f
 	}
 	addr, _ := netip.ParseAddrPort(p.addr)

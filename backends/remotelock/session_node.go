@@ -3,6 +3,7 @@ package remotelock
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -11,6 +12,7 @@ import (
 	"net/http/httptrace"
 	"net/url"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"connectrpc.com/connect"
@@ -20,6 +22,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/apiconv"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/certs"
 )
 
 // maxResponseBytes fits a listing of a million holders.
@@ -44,6 +47,7 @@ type node struct {
 	locks     dlmv1connect.LockServiceClient
 	info      *dlmv1.InfoResponse
 	clocks    clocks
+	chain     atomic.Pointer[[]*x509.Certificate] // the server's, as verified
 
 	// Set when the node is selected.
 	since   time.Time
@@ -57,7 +61,7 @@ func dial(ctx context.Context, t target, opts *Options) (*node, error) {
 	n, config := newNode(t, opts), opts.tlsFor(t)
 	conn, err := dialHTTP2(ctx, t.addr, config, opts)
 	if err != nil {
-		return nil, &driver.UnreachableError{Err: err}
+		return nil, &driver.UnreachableError{Err: explainDial(err, config)}
 	}
 	if conn != nil {
 		if err = n.greet(ctx, conn, 1); err == nil {
@@ -162,9 +166,8 @@ func handshakeError(err error, config *tls.Config) error {
 	hint := "check the port, the server's max-connections, and whether it needs TLS (dlms://)"
 	if config != nil {
 		hint = "check the port, the server's max-connections, and the client certificate"
-		if certs := config.Certificates; len(certs) == 1 && certs[0].Leaf != nil && time.Now().After(certs[0].Leaf.NotAfter) {
-			return apiconv.DecodeError(apiconv.EncodeError(apiconv.Refusef(ErrUnauthenticated,
-				"the client certificate expired at %s", certs[0].Leaf.NotAfter.Format(time.RFC3339))))
+		if dates := certs.CheckDates(ownChain(config)...); dates != nil {
+			return apiconv.DecodeError(apiconv.EncodeError(apiconv.Refusef(ErrUnauthenticated, "the client's %v", dates)))
 		}
 	}
 	if connect.CodeOf(err) == connect.CodeDeadlineExceeded {
@@ -183,6 +186,7 @@ func (n *node) Do(req *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
+	n.noteChain(resp.TLS)
 	return fromDaemon(resp)
 }
 

@@ -34,12 +34,14 @@ func (a *app) clusterCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "cluster",
 		Short: "Administer a cluster of dlm serve nodes",
-		Long:  "Administer the cluster that --backend names (default dlm://" + daemon.DefaultAddr + ").",
-		Args:  cobra.NoArgs,
-		RunE:  func(*cobra.Command, []string) error { return usageError("missing command; see dlm cluster --help") },
+		Long: "Administer the cluster that --backend names (default dlm://" + daemon.DefaultAddr + ").\n" +
+			"The commands that take DIR change the cluster's files, and contact no node.",
+		Args: cobra.NoArgs,
+		RunE: func(*cobra.Command, []string) error { return usageError("missing command; see dlm cluster --help") },
 	}
 	durationVar(cmd.PersistentFlags(), &c.timeout, "timeout", "", time.Minute, "limit for the operation")
 	cmd.AddCommand(c.status(), c.add(), c.remove(), c.transfer(), c.snapshot(), c.restore(), c.shortenPause())
+	cmd.AddCommand(c.fileCommands()...)
 	return cmd
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/internal/certs"
 )
 
 // libraryPrefix matches the parts of an error chain that only name a Go package
@@ -103,6 +104,9 @@ func probeAddr(ctx context.Context, store *dlmurl.Store, addr string) string {
 	}
 	err = tls.Client(conn, config).HandshakeContext(ctx)
 	untrusted := errors.As(err, new(*tls.CertificateVerificationError))
+	if dates := certs.DateErrorOf(err, config.RootCAs); dates != nil && store.TLS != nil {
+		return fmt.Sprintf("TLS handshake with %s failed: the server's %v; replace it, or correct this machine's clock", addr, dates)
+	}
 	switch {
 	case store.TLS == nil && (err == nil || untrusted):
 		return addr + " expects TLS; add an s to the URL's scheme, as in rediss:// or etcds://"

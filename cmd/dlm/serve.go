@@ -29,7 +29,8 @@ func (a *app) serveCommand() *cobra.Command {
 Each flag is also a variable (--max-ttl is DLM_SERVE_MAX_TTL) and a key in the
 --config file (max-ttl). Flags override variables, which override the file.
 
-SIGHUP reloads the clients file and the certificates. SIGTERM drains the node.
+The clients file and the certificates are reloaded when they change, and at once
+on SIGHUP. SIGTERM drains the node.
 The exit code is 78 for invalid settings and 69 if the server fails.`,
 		Example: `  dlm serve &
   dlm --backend dlm://127.0.0.1 run backup -- ./backup.sh`,
@@ -49,6 +50,9 @@ The exit code is 78 for invalid settings and 69 if the server fails.`,
 			}
 			for _, line := range cfg.Summary() {
 				fmt.Fprintln(a.Out, printable(line))
+			}
+			for _, warning := range cfg.Warnings() {
+				a.say("warning: %s", warning)
 			}
 			a.say("the settings are valid")
 			return nil

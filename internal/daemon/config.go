@@ -36,6 +36,7 @@ type Config struct {
 	allowedHosts               []string
 	noUI, uiAllowForce         bool
 	loopbackFallback           bool
+	configRelative             bool
 	insecureListen             bool
 	peerCert, peerKey, peerCA  string
 	peerName, restoreFile      string
@@ -49,12 +50,14 @@ type Config struct {
 	raftFlags                  *pflag.FlagSet // those that do not apply to --store
 
 	// Set by Load.
-	confined bool      // by loopback-fallback
-	location *location // nil if the data is at an absolute path or on a server
-	store    *dlmurl.Store
-	auth     *access.Authenticator
-	tls      *reloadableTLS
-	level    slog.Level
+	confined    bool      // by loopback-fallback
+	location    *location // nil if the data is at an absolute path or on a server
+	store       *dlmurl.Store
+	auth        *access.Authenticator
+	tls         *apiTLS
+	credentials credentials
+	warnings    []string
+	level       slog.Level
 }
 
 // NewConfig returns the default settings.
@@ -62,6 +65,7 @@ func NewConfig() *Config {
 	c := &Config{Flags: newFlagSet(), raftFlags: newFlagSet(), perClient: access.DefaultLimits(), limits: server.DefaultLimits()}
 	f := c.Flags
 	f.StringVar(&c.file, "config", "", "YAML `file` with settings")
+	f.BoolVar(&c.configRelative, "config-relative-paths", false, "paths in the --config file start at its directory")
 	f.StringVar(&c.listen, "listen", DefaultAddr, "`address` of the API")
 	f.StringVar(&c.storeURL, "store", "", "serve this Redis, PostgreSQL or SQLite `URL` instead of Raft")
 	c.defineRaftFlags(c.raftFlags)
@@ -127,7 +131,7 @@ func (c *Config) defineLimitFlags(f *pflag.FlagSet) {
 // error has one line for each problem.
 func (c *Config) Load(env dlmurl.Env) error {
 	errs := c.applyEnv(env)
-	errs = append(errs, c.applyFile(env)...)
+	errs = append(errs, c.applyFileWithPaths(env)...)
 	errs = append(errs, settingflag.ExpandPaths(c.Flags, env, "config", "data-dir")...)
 	errs = slices.Concat(errs, c.checkEmptyEnv(env), c.checkRanges(), c.checkLogging(), c.checkListen(), c.loadCredentials())
 	if c.Flags.Changed("store") {

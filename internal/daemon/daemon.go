@@ -67,12 +67,16 @@ func (d *daemon) serve(ctx context.Context, srv *server.Server, listener net.Lis
 		d.api.Logger.Warn("listening only on loopback; for other hosts, set clients-file, tls-cert and tls-key, or insecure-listen")
 	}
 	defer d.reportToSystemd(ctx, srv.Probe)()
-	return d.wait(ctx, stopped, reload)
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go d.watchCredentials(ctx, d.api.Logger, reload) // not awaited: a read may hang
+	return d.wait(ctx, stopped)
 }
 
 func (c *Config) serverConfig(logs io.Writer) (api server.Config, err error) {
 	api = server.Config{Auth: c.auth, AllowedHosts: c.allowedHosts, Limits: c.limits, Registry: prometheus.NewRegistry()}
 	api.Registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	c.credentials.registerMetrics(api.Registry)
 	if c.tls != nil {
 		api.TLS = c.tls.serverConfig()
 	}
@@ -92,6 +96,7 @@ func (d *daemon) describeStore() string {
 
 func (d *daemon) openStore(ctx context.Context) (err error) {
 	if d.store != nil {
+		d.api.Findings = d.credentials.findings
 		ctx, cancel := context.WithTimeout(ctx, openTimeout)
 		defer cancel()
 		if d.api.Backend, err = d.store.Open(ctx); err != nil {
@@ -99,7 +104,7 @@ func (d *daemon) openStore(ctx context.Context) (err error) {
 		}
 		return nil
 	}
-	d.raft.Logger = d.api.Logger
+	d.raft.Logger, d.raft.Findings = d.api.Logger, d.credentials.findings
 	if d.node, err = raftlock.Start(d.raft); err != nil {
 		return nameSetting(err)
 	}
@@ -119,35 +124,19 @@ func (d *daemon) closeStore() error {
 	return err
 }
 
-func (d *daemon) wait(ctx context.Context, stopped <-chan error, reload <-chan os.Signal) error {
+func (d *daemon) wait(ctx context.Context, stopped <-chan error) error {
 	var nodeDone <-chan struct{}
 	if d.node != nil {
 		nodeDone = d.node.Done()
 	}
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-nodeDone:
-			return nameSetting(d.node.Err())
-		case err := <-stopped:
-			return err
-		case <-reload:
-			d.reload()
-		}
+	select {
+	case <-ctx.Done():
+		return nil
+	case <-nodeDone:
+		return nameSetting(d.node.Err())
+	case err := <-stopped:
+		return err
 	}
-}
-
-func (d *daemon) reload() {
-	err := d.auth.Reload()
-	if d.tls != nil {
-		err = errors.Join(err, d.tls.reload())
-	}
-	if err != nil {
-		d.api.Logger.Error("reload failed; the previous version of each faulty file stays in use", "error", err)
-		return
-	}
-	d.api.Logger.Info("reloaded clients and certificates")
 }
 
 func (d *daemon) drain(srv *server.Server) {

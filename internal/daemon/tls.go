@@ -1,63 +1,130 @@
 package daemon
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"os"
+	"slices"
 	"sync/atomic"
 	"time"
+
+	"github.com/go-dlm/dlm/backends/raftlock"
+	"github.com/go-dlm/dlm/internal/certs"
+	"github.com/go-dlm/dlm/internal/reload"
 )
 
-// reloadableTLS is the API's TLS configuration. A reload affects new connections.
-type reloadableTLS struct {
-	certFile, keyFile, clientCAFile string
-	current                         atomic.Pointer[tls.Config]
+// apiTLS is the API's TLS configuration. A reload affects new connections.
+type apiTLS struct {
+	pair      atomic.Pointer[tls.Certificate]
+	clientCAs atomic.Pointer[x509.CertPool] // nil without tls-client-ca
 }
 
-// reload keeps the previous configuration after an error.
-func (r *reloadableTLS) reload() error {
-	cert, certErr := r.loadCertificate()
-	clientCAs, caErr := r.loadClientCAs()
-	if err := errors.Join(certErr, caErr); err != nil {
-		return err
+func (t *apiTLS) serverConfig() *tls.Config {
+	return &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+		config := &tls.Config{MinVersion: tls.VersionTLS12, NextProtos: []string{"h2", "http/1.1"}, Certificates: []tls.Certificate{*t.pair.Load()}}
+		if config.ClientCAs = t.clientCAs.Load(); config.ClientCAs != nil {
+			config.ClientAuth = tls.VerifyClientCertIfGiven // probes and clients with a token have no certificate
+		}
+		return config, nil
+	}}
+}
+
+// watchPEM loads files and adds them to those that are reloaded. The same function
+// validates them for --check, at start and on each change.
+func (c *Config) watchPEM(setting, label string, apply func(contents [][]byte) error, paths ...string) error {
+	files, err := reload.Load(reload.Spec{Paths: paths, Apply: apply, Complete: certs.CheckComplete})
+	if err != nil {
+		return fmt.Errorf("%s: %w", label, err)
 	}
-	config := &tls.Config{MinVersion: tls.VersionTLS12, NextProtos: []string{"h2", "http/1.1"}, Certificates: []tls.Certificate{cert}}
-	if clientCAs != nil {
-		// Probes and clients with a token have no certificate.
-		config.ClientCAs, config.ClientAuth = clientCAs, tls.VerifyClientCertIfGiven
-	}
-	r.current.Store(config)
+	c.credentials.files = append(c.credentials.files, watchedFiles{setting, files})
 	return nil
 }
 
-func (r *reloadableTLS) loadCertificate() (tls.Certificate, error) {
-	cert, err := tls.LoadX509KeyPair(r.certFile, r.keyFile)
-	if err != nil {
-		return cert, fmt.Errorf("tls-cert or tls-key: %w", err)
+func (c *Config) loadAPITLS() error {
+	c.tls = new(apiTLS)
+	err := c.watchPEM("tls-cert", "tls-cert or tls-key", c.applyServerPair, c.tlsCert, c.tlsKey)
+	if c.clientCA != "" {
+		err = errors.Join(err, c.watchPEM("tls-client-ca", "tls-client-ca", c.applyClientCAs, c.clientCA))
 	}
-	if time.Now().After(cert.Leaf.NotAfter) {
-		return cert, fmt.Errorf("tls-cert: %s expired at %s", r.certFile, cert.Leaf.NotAfter.Format(time.RFC3339))
-	}
-	return cert, nil
+	return err
 }
 
-func (r *reloadableTLS) loadClientCAs() (*x509.CertPool, error) {
-	if r.clientCAFile == "" {
-		return nil, nil
-	}
-	data, err := os.ReadFile(r.clientCAFile)
+// applyServerPair does not refuse an expired intermediate: clients may have another path.
+func (c *Config) applyServerPair(contents [][]byte) error {
+	pair, err := certs.ParseKeyPair(contents[0], contents[1])
 	if err != nil {
-		return nil, fmt.Errorf("tls-client-ca: %w", err)
+		return fmt.Errorf("%s and %s: %w", c.tlsCert, c.tlsKey, err)
 	}
-	pool := x509.NewCertPool()
-	if !pool.AppendCertsFromPEM(data) {
-		return nil, fmt.Errorf("tls-client-ca: %s has no PEM certificate", r.clientCAFile)
+	chain, err := certs.Chain(pair)
+	if err = cmp.Or(err, certs.CheckDates(pair.Leaf), certs.CheckUsage(pair.Leaf, x509.ExtKeyUsageServerAuth)); err != nil {
+		return fmt.Errorf("%s: %w", c.tlsCert, err)
 	}
-	return pool, nil
+	c.tls.pair.Store(pair)
+	c.credentials.use("tls-cert", chain)
+	return nil
 }
 
-func (r *reloadableTLS) serverConfig() *tls.Config {
-	return &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return r.current.Load(), nil }}
+func (c *Config) applyClientCAs(contents [][]byte) error {
+	cas, err := certs.ParseBundle(contents[0])
+	if err != nil {
+		return fmt.Errorf("%s %w", c.clientCA, err)
+	}
+	if c.auth != nil { // or Load fails
+		c.auth.SetCAs(cas)
+	}
+	c.tls.clientCAs.Store(certs.Pool(cas...))
+	c.credentials.use("tls-client-ca", relevantCAs(cas))
+	return nil
+}
+
+// relevantCAs leaves out the CAs of a bundle that have been renewed under the same
+// name, and those that are not valid beside one that is.
+func relevantCAs(cas []*x509.Certificate) []*x509.Certificate {
+	valid := slices.DeleteFunc(slices.Clone(cas), func(ca *x509.Certificate) bool {
+		return time.Now().After(ca.NotAfter) || time.Now().Before(ca.NotBefore) || slices.ContainsFunc(cas, func(other *x509.Certificate) bool {
+			return slices.Equal(other.RawSubject, ca.RawSubject) && other.NotAfter.After(ca.NotAfter) && certs.CheckDates(other) == nil
+		})
+	})
+	if len(valid) == 0 {
+		return cas
+	}
+	return valid
+}
+
+// loadPeerTLS treats the three files as one: a certificate is valid only with its CA.
+func (c *Config) loadPeerTLS() error {
+	files := []string{c.peerCert, c.peerKey, c.peerCA}
+	if cmp.Or(files...) == "" {
+		return nil
+	}
+	if slices.Contains(files, "") {
+		return errors.New("peer-cert, peer-key and peer-ca must be set together")
+	}
+	var current atomic.Pointer[raftlock.PeerTLS]
+	c.raft.TLS = &raftlock.PeerTLS{
+		Name:        c.peerName,
+		Certificate: func() (*tls.Certificate, error) { return current.Load().Certificate() },
+		CASource:    func() *x509.CertPool { return current.Load().CAs },
+	}
+	return c.watchPEM("peer-cert", "peer-cert, peer-key or peer-ca", func(contents [][]byte) error {
+		pair, err := certs.ParseKeyPair(contents[0], contents[1])
+		if err != nil {
+			return fmt.Errorf("%s and %s: %w", c.peerCert, c.peerKey, err)
+		}
+		cas, err := certs.ParseBundle(contents[2])
+		if err != nil {
+			return fmt.Errorf("%s %w", c.peerCA, err)
+		}
+		next := &raftlock.PeerTLS{Name: c.peerName, CAs: certs.Pool(cas...), Certificate: func() (*tls.Certificate, error) { return pair, nil }}
+		chain, err := next.Verify()
+		if err != nil {
+			return fmt.Errorf("%s has a certificate that peers would refuse: %w", c.peerCert, err)
+		}
+		current.Store(next)
+		c.credentials.use("peer-cert", chain[:max(1, len(chain)-1)])
+		c.credentials.use("peer-ca", chain[len(chain)-1:])
+		return nil
+	}, files...)
 }

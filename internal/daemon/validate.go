@@ -5,10 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -55,16 +53,13 @@ func (c *Config) checkLogging() (errs []error) {
 	if c.logFormat != "text" && c.logFormat != "json" {
 		errs = append(errs, fmt.Errorf("log-format is %q, must be text or json", c.logFormat))
 	}
-	if _, err := os.Stat(filepath.Dir(c.auditLog)); c.auditLog != "" && err != nil {
-		errs = append(errs, fmt.Errorf("audit-log: %w", err))
-	}
-	return errs
+	return append(errs, c.checkOutput("audit-log", c.auditLog, false))
 }
 
 func (c *Config) checkListen() []error {
 	c.allowedHosts = apiconv.Map(c.allowedHosts, strings.TrimSpace)
 	host, port, _ := net.SplitHostPort(c.listen)
-	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
+	if _, err := strconv.ParseUint(port, 10, 16); err != nil || strings.ContainsAny(host, " /,") {
 		return []error{fmt.Errorf("listen is %q, must be HOST:PORT", c.listen)}
 	}
 	if host == "localhost" || net.ParseIP(host).IsLoopback() || c.insecureListen || c.clientsFile != "" && c.tlsCert != "" {
@@ -80,7 +75,9 @@ func (c *Config) checkListen() []error {
 func (c *Config) loadCredentials() (errs []error) {
 	var err error
 	c.auth, err = access.NewAuthenticator(c.clientsFile, c.perClient)
-	errs = append(errs, err)
+	if errs = append(errs, err); err == nil && c.auth.Enabled() {
+		c.credentials.files = append(c.credentials.files, watchedFiles{"clients-file", c.auth.Files()})
+	}
 	if c.clientCA != "" && (c.tlsCert == "" || c.clientsFile == "") {
 		errs = append(errs, errors.New("tls-client-ca needs tls-cert, and a clients-file with certificate-names"))
 	}
@@ -88,8 +85,7 @@ func (c *Config) loadCredentials() (errs []error) {
 		return append(errs, errors.New("tls-cert and tls-key must be set together"))
 	}
 	if c.tlsCert != "" {
-		c.tls = &reloadableTLS{certFile: c.tlsCert, keyFile: c.tlsKey, clientCAFile: c.clientCA}
-		errs = append(errs, c.tls.reload())
+		errs = append(errs, c.loadAPITLS())
 	}
 	return errs
 }
@@ -106,6 +102,9 @@ func (c *Config) loadStore(env dlmurl.Env) (errs []error) {
 	}
 	if reason := unservable(c.store.Name, strings.ToLower(c.storeURL)); reason != nil {
 		errs = append(errs, fmt.Errorf("store: cannot serve %v: %w; use Redis, PostgreSQL tables or SQLite", c.store, reason))
+	}
+	if c.store.File != "" && exists(filepath.Dir(c.store.File)) { // or it is created
+		errs = append(errs, c.checkOutput("store", c.store.File, false))
 	}
 	return append(errs, c.checkStoreFile(env))
 }
@@ -132,10 +131,7 @@ func unservable(name, storeURL string) error {
 func (c *Config) loadRaft(env dlmurl.Env) (errs []error) {
 	errs = append(errs, c.loadDataDir(env))
 	c.raft.Peers = apiconv.Map(c.raft.Peers, strings.TrimSpace)
-	errs = append(errs, c.loadPeerTLS())
-	if info, err := os.Stat(c.raft.Dir); err == nil && !info.IsDir() {
-		errs = append(errs, fmt.Errorf("data-dir: %s is not a directory", c.raft.Dir))
-	}
+	errs = append(errs, c.loadPeerTLS(), c.checkPorts(), c.checkOutput("data-dir", c.raft.Dir, true))
 	errs = append(errs, c.loadRestore())
 	if err := c.raft.Validate(); err != nil {
 		errs = append(errs, raftProblems(err)...)
@@ -146,22 +142,6 @@ func (c *Config) loadRaft(env dlmurl.Env) (errs []error) {
 		c.raft.MaxTTL = c.perClient.MaxTTL
 	}
 	return errs
-}
-
-func (c *Config) loadPeerTLS() error {
-	files := []string{c.peerCert, c.peerKey, c.peerCA}
-	if cmp.Or(files...) == "" {
-		return nil
-	}
-	if slices.Contains(files, "") {
-		return errors.New("peer-cert, peer-key and peer-ca must be set together")
-	}
-	peerTLS, err := raftlock.LoadPeerTLS(c.peerCert, c.peerKey, c.peerCA)
-	if err != nil {
-		return fmt.Errorf("peer-cert, peer-key or peer-ca: %w", err)
-	}
-	peerTLS.Name, c.raft.TLS = c.peerName, peerTLS
-	return nil
 }
 
 // raftSettings maps the fields of raftlock.Config to settings.

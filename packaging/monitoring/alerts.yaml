@@ -48,3 +48,26 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} has no Raft leader"
+
+      # The node sets the renewal time by the certificate's lifetime, so short-lived ones do not always fire.
+      - alert: DLMCertificateExpiring
+        expr: dlm_server_certificate_renewal_timestamp_seconds <= time()
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} must renew the certificate of {{ $labels.setting }}"
+
+      - alert: DLMCertificateExpired
+        expr: dlm_server_certificate_expiry_timestamp_seconds < time()
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has an expired certificate in {{ $labels.setting }}"
+
+      - alert: DLMReloadFailed
+        expr: dlm_server_reload_failed == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot load the changed files of {{ $labels.setting }}"

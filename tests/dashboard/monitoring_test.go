@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/internal/certs/certstest"
 	"github.com/go-dlm/dlm/internal/daemon/daemontest"
 	"github.com/go-dlm/dlm/observe/promdlm"
 )
@@ -86,7 +87,10 @@ func (f fixture) scrapeAfterWorkload() string {
 	f.Must(registry.Register(collector))
 	app := httptest.NewServer(promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
 	defer app.Close()
-	node := f.serveRaft()
+	ca := certstest.NewCA(f, "ca")
+	peer := ca.Issue("dlm-peer")
+	node := f.serveRaft(
+		"--peer-cert", daemontest.File(f, peer.PEM()), "--peer-key", daemontest.File(f, peer.KeyPEM()), "--peer-ca", daemontest.File(f, ca.PEM()))
 	m := f.Manage(f.backend("dlm://"+node.addr+"?timeout=30s"), &dlm.LockConfig{Observer: collector})
 
 	lock := f.Acquire(m, "k", time.Hour)

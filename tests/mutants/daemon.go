@@ -68,9 +68,9 @@ var daemonMutants = []mutant{
 	},
 	{
 		name: "daemon/expired-certificate-accepted",
-		file: "internal/daemon/access/authenticator.go",
-		old:  "time.Now().After(cert.NotAfter)",
-		new:  "time.Now().After(cert.NotAfter.Add(time.Second))",
+		file: "internal/certs/expiry.go",
+		old:  "now.After(cert.NotAfter)",
+		new:  "now.After(cert.NotAfter.Add(time.Second))",
 		pkg:  "./internal/daemon/access", test: "^TestCertificateExpiresOnAnOpenConnection$",
 	},
 	{

@@ -1,30 +1,28 @@
 package access
 
 import (
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"net/http"
-	"net/url"
-	"os"
 	"reflect"
-	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/go-dlm/dlm/internal/apiconv"
 	"github.com/go-dlm/dlm/internal/daemon/yamlflags"
+	"github.com/go-dlm/dlm/internal/reload"
 )
 
 // Authenticator maps requests to clients. It is safe for concurrent use.
 type Authenticator struct {
 	file      string
 	defaults  Limits
-	anonymous *Client // set if there is no file
+	anonymous *Client       // set if there is no file
+	files     *reload.Files // nil if there is no file
 
 	mu                             sync.RWMutex
 	byName, byToken, byCertificate map[string]*Client
+	authorities                    map[string]*authority
 }
 
 // NewAuthenticator reads a clients file. Without a file, every caller is the
@@ -33,12 +31,20 @@ func NewAuthenticator(file string, defaults Limits) (*Authenticator, error) {
 	a := &Authenticator{file: file, defaults: defaults}
 	if file == "" {
 		a.anonymous = newClient(profile{Name: "anonymous", Limits: defaults, permissions: allPermissions, prefixes: []string{""}})
+		return a, nil
 	}
-	if err := a.Reload(); err != nil {
+	var err error
+	if a.files, err = reload.Load(reload.Spec{Paths: []string{file}, Apply: a.apply}); a.files == nil {
+		return nil, fmt.Errorf("clients-file: %w", err)
+	}
+	if err != nil {
 		return nil, err
 	}
 	return a, nil
 }
+
+// Files returns the clients file for polling, or nil if there is none.
+func (a *Authenticator) Files() *reload.Files { return a.files }
 
 // Enabled reports whether callers need credentials.
 func (a *Authenticator) Enabled() bool { return a.anonymous == nil }
@@ -48,11 +54,11 @@ func (a *Authenticator) Reload() error {
 	if !a.Enabled() {
 		return nil
 	}
-	data, err := os.ReadFile(a.file)
-	if err != nil {
-		return fmt.Errorf("clients-file: %w", err)
-	}
-	profiles, errs := parseClients(data, a.defaults)
+	return a.files.Reload()
+}
+
+func (a *Authenticator) apply(contents [][]byte) error {
+	profiles, errs := parseClients(contents[0], a.defaults)
 	if len(errs) > 0 {
 		return errors.Join(yamlflags.InFile(a.file, errs)...)
 	}
@@ -97,7 +103,7 @@ func (a *Authenticator) Authenticate(r *http.Request) (*Client, error) {
 		return a.fromHeader(header)
 	}
 	if r.TLS != nil && len(r.TLS.VerifiedChains) > 0 {
-		return a.fromCertificate(r.TLS.VerifiedChains[0][0])
+		return a.fromCertificate(r.TLS.VerifiedChains)
 	}
 	return nil, apiconv.Refusef(apiconv.ErrUnauthenticated, "send a bearer token or a client certificate")
 }
@@ -112,18 +118,4 @@ func (a *Authenticator) fromHeader(header string) (*Client, error) {
 		return c, nil
 	}
 	return nil, apiconv.Refusef(apiconv.ErrUnauthenticated, "unknown bearer token")
-}
-
-func (a *Authenticator) fromCertificate(cert *x509.Certificate) (*Client, error) {
-	// A connection can outlive the certificate that opened it.
-	if time.Now().After(cert.NotAfter) {
-		return nil, apiconv.Refusef(apiconv.ErrUnauthenticated, "the client certificate expired at %s", cert.NotAfter.Format(time.RFC3339))
-	}
-	names := slices.Concat(apiconv.Map(cert.URIs, (*url.URL).String), cert.DNSNames, []string{cert.Subject.CommonName})
-	for _, name := range names {
-		if c := a.byCertificate[name]; c != nil {
-			return c, nil
-		}
-	}
-	return nil, apiconv.Refusef(apiconv.ErrUnauthenticated, "no client has any of the certificate names %q", names)
 }

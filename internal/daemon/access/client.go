@@ -7,6 +7,7 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/go-dlm/dlm"
@@ -27,6 +28,9 @@ const (
 )
 
 var allPermissions = []string{string(Acquire), string(Read), string(Resize), string(Force), string(Admin)}
+
+// AllPermissions returns the names of all permissions.
+func AllPermissions() []string { return slices.Clone(allPermissions) }
 
 // Limits bound one client on one node.
 type Limits struct {
@@ -60,6 +64,10 @@ type Client struct {
 	bucket  policy.Bucket
 	current context.Context // ends when the client is replaced or removed
 	revoke  context.CancelFunc
+
+	// Set for a request that a certificate authenticated.
+	issuer   *authority
+	notAfter time.Time
 }
 
 func newClient(p profile) *Client {
@@ -68,8 +76,17 @@ func newClient(p profile) *Client {
 	return c
 }
 
-// AfterRevoke calls f once a reload has changed or removed the client.
-func (c *Client) AfterRevoke(f func()) (stop func() bool) { return context.AfterFunc(c.current, f) }
+// AfterRevoke calls f once a reload has changed or removed the client, or its
+// certificate is no longer valid.
+func (c *Client) AfterRevoke(f func()) (stop func()) {
+	f = sync.OnceFunc(f)
+	stops := append(c.afterCertificateEnds(f), context.AfterFunc(c.current, f))
+	return func() {
+		for _, stop := range stops {
+			stop()
+		}
+	}
+}
 
 // Require checks that the client has the permission.
 func (c *Client) Require(p Permission) error {
@@ -85,6 +102,9 @@ func (c *Client) Authorize(p Permission, key string) error {
 		return apiconv.Invalidf("%v", err)
 	}
 	if err := policy.CheckPrefix(key, c.prefixes, "prefixes"); err != nil {
+		if hint := wildcardHint(c.prefixes); hint != "" {
+			return apiconv.Refusef(apiconv.ErrPermissionDenied, "client %q: %v; %s", c.Name, err, hint)
+		}
 		return apiconv.Refusef(apiconv.ErrPermissionDenied, "client %q: %v", c.Name, err)
 	}
 	return c.Require(p)

@@ -9,10 +9,12 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/spf13/pflag"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/internal/apiconv"
 	"github.com/go-dlm/dlm/internal/daemon/yamlflags"
 )
@@ -20,6 +22,8 @@ import (
 var (
 	namePattern = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
 	hashPattern = regexp.MustCompile(`^[0-9a-f]{64}$`)
+	// bareStar matches a value that YAML takes for an alias without a name.
+	bareStar = regexp.MustCompile(`(?m)^[^#]*(?:[\[,]|[:-] ) *\*(?:\W|$)`)
 )
 
 const maxRate = 1 << 30
@@ -31,10 +35,39 @@ func HashToken(token string) string {
 	return hex.EncodeToString(sum[:])
 }
 
+// CheckFile validates the contents of a clients file for a server with the highest
+// max-ttl. The error has one line for each problem.
+func CheckFile(data []byte) error {
+	limits := DefaultLimits()
+	limits.MaxTTL = dlm.MaxTTL
+	_, errs := parseClients(data, limits)
+	return errors.Join(errs...)
+}
+
+// CheckEntry validates the settings of a new client. Unlike a clients file, it refuses
+// a prefix that is empty or looks like a pattern.
+func CheckEntry(name string, prefixes, permissions []string) error {
+	p := profile{Name: name, Limits: DefaultLimits(), permissions: permissions, certificateNames: []string{"unused"}}
+	problems := slices.Concat(p.identityProblems(map[string]string{}), p.limitProblems(p.Limits))
+	if hint := wildcardHint(prefixes); hint != "" {
+		problems = append(problems, hint)
+	}
+	if slices.ContainsFunc(prefixes, func(prefix string) bool { return prefix == "" || !utf8.ValidString(prefix) }) {
+		problems = append(problems, "a prefix must be UTF-8 and not empty; leave the prefixes out to allow all keys")
+	}
+	if len(problems) > 0 {
+		return fmt.Errorf("client %q: %s", name, strings.Join(problems, "; "))
+	}
+	return nil
+}
+
 // parseClients reads a clients file, and reports all its errors.
 func parseClients(data []byte, defaults Limits) ([]profile, []error) {
 	root, err := yamlflags.Parse(data)
 	if err != nil {
+		if bareStar.Match(data) {
+			err = fmt.Errorf("%w (* is not a wildcard; leave the prefixes out to allow all keys)", err)
+		}
 		return nil, []error{err}
 	}
 	var profiles []profile

@@ -74,6 +74,8 @@ type Config struct {
 	Logger       *slog.Logger
 	Audit        *slog.Logger
 	Registry     *prometheus.Registry
+	// Findings, if not nil, adds to those of the backend.
+	Findings func() []driver.Finding
 }
 
 // Server is one node's API.

@@ -71,3 +71,36 @@ tests:
           - exp_labels: {instance: bad, severity: critical}
             exp_annotations: {summary: bad has no Raft leader}
       - {alertname: DLMNoLeader, eval_time: 3m}
+
+  # The certificate of "renewed" lasts 12 minutes, and is replaced every 8.
+  - interval: 1m
+    input_series:
+      - {series: 'dlm_server_certificate_renewal_timestamp_seconds{instance="bad", setting="peer-ca"}', values: 300x20}
+      - {series: 'dlm_server_certificate_expiry_timestamp_seconds{instance="bad", setting="peer-ca"}', values: 720x20}
+      - {series: 'dlm_server_certificate_renewal_timestamp_seconds{instance="renewed", setting="tls-cert"}', values: 540x7 1020x7}
+      - {series: 'dlm_server_certificate_expiry_timestamp_seconds{instance="renewed", setting="tls-cert"}', values: 720x7 1200x7}
+    alert_rule_test:
+      - {alertname: DLMCertificateExpiring, eval_time: 4m}
+      - alertname: DLMCertificateExpiring
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {instance: bad, setting: peer-ca, severity: warning}
+            exp_annotations: {summary: bad must renew the certificate of peer-ca}
+      - {alertname: DLMCertificateExpired, eval_time: 12m}
+      - alertname: DLMCertificateExpired
+        eval_time: 13m
+        exp_alerts:
+          - exp_labels: {instance: bad, setting: peer-ca, severity: critical}
+            exp_annotations: {summary: bad has an expired certificate in peer-ca}
+
+  - interval: 1m
+    input_series:
+      - {series: 'dlm_server_reload_failed{instance="bad", setting="clients-file"}', values: 0 1 1 1 0}
+      - {series: 'dlm_server_reload_failed{instance="copying", setting="tls-cert"}', values: 0 0 0 1 0}
+    alert_rule_test:
+      - alertname: DLMReloadFailed
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {instance: bad, setting: clients-file, severity: warning}
+            exp_annotations: {summary: bad cannot load the changed files of clients-file}
+      - {alertname: DLMReloadFailed, eval_time: 4m}

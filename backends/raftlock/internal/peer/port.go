@@ -5,6 +5,7 @@ package peer
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -22,8 +23,8 @@ type Config struct {
 	ID       string
 	Listener net.Listener // nil for a node that only connects to itself
 	Dial     func(ctx context.Context, addr string) (net.Conn, error)
-	TLS      *tls.Config   // for both directions; nil for plain TCP
-	Timeout  time.Duration // for dialling and the handshake
+	TLS      func() *tls.Config // for each connection, in both directions; nil, or a nil result, for plain TCP
+	Timeout  time.Duration      // for dialling and the handshake
 	// Route accepts or refuses an authenticated connection.
 	Route func(Hello) (Handler, error)
 	// Misdirected, if not nil, is told about authenticated connections for another node.
@@ -38,11 +39,13 @@ type Port struct {
 	tasks sync.WaitGroup
 
 	mu    sync.Mutex
-	conns map[net.Conn]struct{} // nil after Close
+	conns map[net.Conn][][]*x509.Certificate // with their verified chains; nil after Close
 }
 
 // NewPort returns a port that can dial. It accepts after [Port.Start].
-func NewPort(cfg Config) *Port { return &Port{cfg: cfg, conns: make(map[net.Conn]struct{})} }
+func NewPort(cfg Config) *Port {
+	return &Port{cfg: cfg, conns: make(map[net.Conn][][]*x509.Certificate)}
+}
 
 // conn is a connection that its port can close.
 type conn struct {
@@ -66,7 +69,7 @@ func (p *Port) track(raw net.Conn, serve func(*conn)) (*conn, error) {
 		raw.Close()
 		return nil, net.ErrClosed
 	}
-	p.conns[raw] = struct{}{}
+	p.conns[raw] = nil
 	c := &conn{Conn: raw, raw: raw, port: p}
 	if serve != nil {
 		p.tasks.Go(func() { serve(c) })
@@ -95,9 +98,7 @@ func (p *Port) acceptConnections() {
 		}
 		pending.add(raw)
 		_, _ = p.track(raw, func(c *conn) { // fails only after Close
-			if p.cfg.TLS != nil {
-				c.Conn = tls.Server(raw, p.cfg.TLS)
-			}
+			p.secure(c, tls.Server)
 			handle := p.admit(c)
 			pending.remove(raw)
 			handle(c)
@@ -150,8 +151,8 @@ func (p *Port) connect(ctx context.Context, addr string, self bool) (*conn, erro
 		return nil, storeerr.MarkDeadline(ctx, err)
 	}
 	c, err := p.track(raw, nil)
-	if err == nil && p.cfg.TLS != nil {
-		c.Conn = tls.Client(raw, p.cfg.TLS)
+	if err == nil {
+		p.secure(c, tls.Client)
 	}
 	return c, err
 }

@@ -1,0 +1,40 @@
+package main
+
+// credentialMutants are bugs in the validation, reloading and issuing of credentials.
+var credentialMutants = []mutant{
+	{
+		name: "credentials/half-written-file-applied",
+		file: "internal/reload/reload.go",
+		old:  "f.unsettledPolls < maxUnsettled",
+		new:  "f.unsettledPolls < 0",
+		pkg:  "./internal/reload", test: "^TestFileThatIsBeingWrittenIsNotApplied$",
+	},
+	{
+		name: "credentials/removed-client-ca-trusted",
+		file: "internal/daemon/access/certificate.go",
+		old:  "if a.authorities != nil {",
+		new:  "if a.authorities == nil && len(chains) == 0 {",
+		pkg:  "./internal/daemon/access", test: "^TestRevokedCertificateEndsOpenConnections$",
+	},
+	{
+		name: "credentials/removed-peer-ca-trusted",
+		file: "backends/raftlock/certificates.go",
+		old:  "n.port.CloseUntrusted()",
+		new:  "continue",
+		pkg:  "./backends/raftlock", test: "^TestRemovedCAEndsPeerConnections$",
+	},
+	{
+		name: "credentials/peer-certificate-unchecked",
+		file: "internal/daemon/tls.go",
+		old:  "chain, err := next.Verify()\n\t\tif err != nil {",
+		new:  "chain, err := next.Verify()\n\t\tif chain == nil {",
+		pkg:  "./internal/daemon", test: "^TestLoadAndReloadRefuseTheSameFiles$",
+	},
+	{
+		name: "credentials/file-overwritten",
+		file: "internal/daemon/clusterdir/commit.go",
+		old:  "err == nil && change.mustBeNew",
+		new:  "err == nil && false",
+		pkg:  "./internal/daemon/clusterdir", test: "^TestRefusedOperationChangesNothing$",
+	},
+}
