@@ -60,7 +60,7 @@ func TestRenewalsPassStalledCallsOverHTTP1(t *testing.T) {
 		stall := strings.HasSuffix(path, "/List")
 		if strings.HasSuffix(path, "/Batch") {
 			n := batches.Add(1)
-			stall = n > 1 && n <= 1+maxConnsPerLane
+			stall = n != 1 && n != 2+maxConnsPerLane // the acquisition and the renewal
 		}
 		return stall && stalled.Add(1) > 0
 	}))

@@ -115,8 +115,10 @@ func TestNginxRecipe(t *testing.T) {
 	must(t, err)
 	ca := newAuthority(t)
 	cert, key := ca.issue(frontName, time.Hour)
-	args := []string{stableLeader, "--tls-cert", cert, "--tls-key", key,
-		"--clients-file", daemontest.File(t, daemontest.Client("ops", "permissions: [acquire, read, admin]"))}
+	args := []string{
+		stableLeader, "--tls-cert", cert, "--tls-key", key,
+		"--clients-file", daemontest.File(t, daemontest.Client("ops", "permissions: [acquire, read, admin]")),
+	}
 	hosts := newHosts(t, 3)
 	replacements := []string{"443", "LISTEN", "/etc/nginx/locks.crt", cert, "/etc/nginx/locks.key", key, "/etc/dlm/ca.crt", ca.file}
 	for i, h := range hosts {
