@@ -26,8 +26,8 @@ var memberMutants = []mutant{
 	{
 		name: "members/wiped-member-starts-a-cluster",
 		file: "backends/raftlock/split.go",
-		old:  "time.Since(n.startedAt) < n.cfg.stallTimeout()",
-		new:  "time.Since(n.startedAt) < 0",
+		old:  "n.cfg.standalone() && time.Since(n.startedAt) < n.cfg.stallTimeout()",
+		new:  "n.cfg.standalone() && time.Since(n.startedAt) < 0",
 		pkg:  "./backends/raftlock", test: "^TestWipedMemberCreatesNoCluster$",
 	},
 	{
