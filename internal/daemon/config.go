@@ -50,14 +50,15 @@ type Config struct {
 	raftFlags                  *pflag.FlagSet // those that do not apply to --store
 
 	// Set by Load.
-	confined    bool      // by loopback-fallback
-	location    *location // nil if the data is at an absolute path or on a server
-	store       *dlmurl.Store
-	auth        *access.Authenticator
-	tls         *apiTLS
-	credentials credentials
-	warnings    []string
-	level       slog.Level
+	dataBesideConfig string    // identifies a data-dir under config-relative-paths, wherever it leads
+	confined         bool      // by loopback-fallback
+	location         *location // nil if the data is at an absolute path or on a server
+	store            *dlmurl.Store
+	auth             *access.Authenticator
+	tls              *apiTLS
+	credentials      credentials
+	warnings         []string
+	level            slog.Level
 }
 
 // NewConfig returns the default settings.

@@ -41,7 +41,7 @@ func (c *Config) applyFileWithPaths(env dlmurl.Env) []error {
 			continue
 		}
 		if flag.Name == "data-dir" {
-			base = dataBase(dir, path, env)
+			base, c.dataBesideConfig = dataBase(dir, path, env), filepath.Join(dir, path)
 		}
 		errs = append(errs, flag.Value.Set(filepath.Join(base, path)))
 	}

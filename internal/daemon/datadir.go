@@ -37,12 +37,12 @@ func (c *Config) loadDataDir(env dlmurl.Env) error {
 	if err != nil {
 		return fmt.Errorf("data-dir: %w", err)
 	}
-	if c.raft.Dir = dir; dir == "" || dir == filepath.Clean(written) {
+	if c.raft.Dir = dir; dir == "" || dir == filepath.Clean(written) && c.dataBesideConfig == "" {
 		return nil
 	}
-	c.location = newLocation(env, c.listen, "data-dir="+written, dir)
+	c.location = newLocation(env, c.listen, "data-dir="+cmp.Or(c.dataBesideConfig, written), dir)
 	earlier := c.location.earlier()
-	if !holdsNode(dir) {
+	if !holdsNode(dir) && c.dataBesideConfig == "" {
 		earlier = append(earlier, c.likelyDataDirs(written, env)...)
 	}
 	for _, other := range earlier {

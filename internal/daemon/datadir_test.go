@@ -47,6 +47,7 @@ func startIn(t *testing.T, root, line string) (data string, err error) {
 func TestRestartFindsItsDataOrRefuses(t *testing.T) {
 	const (
 		defaultDir = "@/home/.local/state/dlm/raft"
+		anchored   = "--config=@/etc/relative.yaml --config-relative-paths"
 		sudo       = "@/a HOME=@/root SUDO_USER=u SUDO_HOME=@/home"
 	)
 	for _, c := range []struct {
@@ -61,6 +62,7 @@ func TestRestartFindsItsDataOrRefuses(t *testing.T) {
 		{first: "@/a --data-dir=d", restart: "@/b --data-dir=@/b/d", want: "@/b/d"},
 		{first: "@/a --data-dir=d", restart: "@/b --data-dir=d --listen=127.0.0.1:1", want: "@/b/d"},
 		{first: "@/a --data-dir=d", restart: "@/a --data-dir=other", want: "@/a/other"},
+		{first: "@/a " + anchored, restart: "@/b STATE_DIRECTORY=@/state " + anchored, want: "@/etc/d"},
 		{first: "@/a", restart: "@/b", want: defaultDir},
 		{old: "@/a/$N/d", restart: "@/b N=1 --data-dir=@/a/$N/d", want: "@/a/$N/d"},
 
@@ -77,6 +79,7 @@ func TestRestartFindsItsDataOrRefuses(t *testing.T) {
 		{first: "@/a N=1 --data-dir=@/$N", restart: "@/a N=2 --data-dir=@/$N", want: "earlier data in @/1,"},
 		{first: "@/a XDG_STATE_HOME=@/xdg", restart: "@/a", want: "earlier data in @/xdg/dlm/raft,"},
 		{first: "@/a STATE_DIRECTORY=@/state", restart: "@/a", want: "earlier data in @/state/raft,"},
+		{first: "@/a STATE_DIRECTORY=@/state " + anchored, restart: "@/a " + anchored, want: "earlier data in @/state/d,"},
 		{old: defaultDir, restart: "@/a XDG_STATE_HOME=@/xdg", want: "earlier data in " + defaultDir},
 		{old: defaultDir, restart: "@/a STATE_DIRECTORY=@/state", want: "earlier data in " + defaultDir},
 		{old: defaultDir, restart: sudo, want: "earlier data in " + defaultDir},
