@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"math"
 	"sync"
 	"sync/atomic"
@@ -114,8 +113,8 @@ func startOn(cfg Config, store *storage.Store, policy compaction) (*Node, error)
 		n.haltOnStorage(err)
 		return nil, errors.Join(n.Err(), store.Close())
 	}
-	if size := len(n.members()); size > 1 && cfg.standalone() {
-		n.halt(&ConfigError{Field: "Peers", Problem: fmt.Sprintf("is required: the data directory belongs to a cluster of %d", size)})
+	if err := cfg.checkClusterSize(len(n.members())); err != nil {
+		n.halt(err)
 	}
 	if err := n.prepareRestore(); err != nil {
 		n.halt(err)

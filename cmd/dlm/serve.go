@@ -48,6 +48,9 @@ The exit code is 78 for invalid settings and 69 if the server fails.`,
 					return daemon.Run(ctx, cfg, a.Err, reload)
 				})
 			}
+			if err := cfg.CheckData(); err != nil {
+				return a.invalidSettings(err)
+			}
 			for _, line := range cfg.Summary() {
 				fmt.Fprintln(a.Out, printable(line))
 			}

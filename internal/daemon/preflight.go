@@ -85,6 +85,19 @@ func (c *Config) checkOutput(setting, path string, wantDir bool) error {
 	return err
 }
 
+// CheckData reports why a start would refuse the data directory, for --check. The
+// settings must be loaded.
+func (c *Config) CheckData() error {
+	if c.store != nil {
+		return nil
+	}
+	err := c.raft.CheckDir()
+	if errors.Is(err, fs.ErrPermission) && !exists(c.raft.Dir) {
+		return nil // checkOutput has warned
+	}
+	return nameSetting(err)
+}
+
 // Warnings lists what is valid but likely to fail, for --check. The settings must
 // be loaded. It ignores ports that are in use, as they are while the server runs.
 func (c *Config) Warnings() []string {

@@ -72,7 +72,7 @@ func TestExpiredClusterHealsWithoutARestart(t *testing.T) {
 	}
 	c.admin("doctor").wait(69, `certificate "n1 server" expired at`, `certificate "n3 server" expired at`)
 
-	// With a server certificate, n1 can tell of the rest. Its open connections end with the others' silence.
+	// With a valid server certificate, n1 responds again. Freezing the others forces an election.
 	for file, content := range server {
 		must(t, os.WriteFile(filepath.Join(c.dir, "n1", file), []byte(content), 0o600))
 	}
@@ -122,6 +122,33 @@ func TestCheckRefusesWhatStartRefuses(t *testing.T) {
 		}
 	}
 	spawn(t, nil, dlmPath, append([]string{"serve", "--check"}, peer(ca.Issue("dlm-peer"))...)...).wait(0, "valid")
+}
+
+func TestCheckReadsTheDataDirectory(t *testing.T) {
+	t.Parallel()
+	hosts := newHosts(t, 2)
+	startHosts(hosts)
+	h, backup := hosts[0], filepath.Join(t.TempDir(), "backup")
+	run := func(args ...string) *process {
+		return spawn(t, nil, dlmPath, append([]string{"serve", "--data-dir", h.dir, "--listen", h.listen, "--peer-listen", h.peer}, args...)...)
+	}
+	cli(t, hostsURL(hosts...))("cluster", "snapshot", backup).wait(0)
+	run("--check", peersFlag(hosts...)).wait(0, "valid")
+	h.kill()
+	run("--check", peersFlag(hosts...)).wait(0, "valid")
+	both := func(code int, want string, args ...string) {
+		t.Helper()
+		run(append(args, "--check")...).wait(78, want)
+		run(args...).wait(code, want)
+	}
+	both(78, "peers is required")
+	both(78, "restore cannot be applied", peersFlag(hosts...), "--restore", backup)
+	must(t, os.Remove(filepath.Join(h.dir, "node.db")))
+	both(69, "there is a log, but node.db", peersFlag(hosts...))
+	must(t, os.WriteFile(filepath.Join(h.dir, "node.db"), []byte("damaged"), 0o600))
+	both(69, "node.db has a wrong checksum", peersFlag(hosts...))
+	h.wipe()
+	run("--check").wait(0, "valid")
 }
 
 // secret is a directory that changes as a mounted Kubernetes Secret does.
