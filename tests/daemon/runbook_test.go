@@ -78,7 +78,6 @@ func TestRunbookMajorityLost(t *testing.T) {
 			t.Parallel()
 			s := newSite(t, "majority-lost.md")
 			last := s.token()
-			s.voters()
 			s.crash("10.0.0.1", "10.0.0.2")
 			s.sh("for i in 1 2; do ssh 10.0.0.$i 'rm -r /var/lib/dlm/raft'; done").wait(0)
 			if survivor == "runs" {
@@ -112,7 +111,7 @@ func TestRunbookAddressesChanged(t *testing.T) {
 	}
 	s.next().wait(0)
 	s.next().wait(0, "locked")
-	s.sh("for i in 1 2 3; do curl -fsS --retry 60 --retry-delay 1 --cacert locks/ca.crt https://10.0.1.$i:7420/readyz; done").wait(0)
+	s.awaitReady("10.0.1.1 10.0.1.2 10.0.1.3")
 	if after := s.voters(); !maps.Equal(before, after) {
 		t.Errorf("the members were %v, and are %v", before, after)
 	}

@@ -39,7 +39,7 @@ func newSite(t *testing.T, page string) *site {
 	var script strings.Builder
 	for _, addr := range strings.Fields("10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.4 10.0.1.1 10.0.1.2 10.0.1.3") {
 		port := servers.PortRange(t, 2)
-		fmt.Fprintf(&script, "s/=%[1]s$/=127.0.0.1:%[2]d:%[3]d/\ns/%[1]s(:7420)?/127.0.0.1:%[2]d/\n", regexp.QuoteMeta(addr), port, port+1)
+		fmt.Fprintf(&script, "s/=%[1]s$/=127.0.0.1:%[2]d:%[3]d/\ns#(://|,)%[1]s(:7420)?#\\1127.0.0.1:%[2]d#\n", regexp.QuoteMeta(addr), port, port+1)
 	}
 	must(t, os.WriteFile(filepath.Join(s.machines, "addresses.sed"), []byte(script.String()), 0o600))
 	systemd := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -56,6 +56,7 @@ func newSite(t *testing.T, page string) *site {
 
 	s.unread = shellBlocks(t, "README.md")
 	s.next().wait(0, "locked")
+	s.awaitReady("10.0.0.1 10.0.0.2 10.0.0.3")
 	s.unread = append(s.unread, shellBlocks(t, page)...)
 	t.Cleanup(func() {
 		if len(s.unread) > 0 && !t.Failed() {
@@ -131,6 +132,11 @@ func (s *site) serve(root string, args ...string) *process {
 func (s *site) start(machine string) {
 	s.nodes[machine] = s.serve(filepath.Join(s.machines, machine))
 	s.nodes[machine].stderr.Await(s.t, `msg=serving addr=(\S+)`)
+}
+
+func (s *site) awaitReady(machines string) {
+	s.t.Helper()
+	s.sh("for m in " + machines + "; do curl -fsS --retry 60 --retry-delay 1 --cacert locks/ca.crt https://$m:7420/readyz; done").wait(0)
 }
 
 // crash kills the nodes on these machines.
