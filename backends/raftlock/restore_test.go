@@ -163,11 +163,16 @@ func TestPauseIsTheLongestLeaseThatCanStillRun(t *testing.T) {
 	}
 }
 
-// The survivor has missed a lease, and then sees that the maximum TTL is lower.
+// The survivor has missed the term of the last node with the higher maximum TTL, and
+// then sees that all nodes have the lower one.
 func TestLaggingSurvivorKeepsTheHigherTTL(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *testCluster) {
-		must(t, c.node(0).Close())
-		grant(t, c.backend(1), "k", "a")
+		c.restartWith(time.Minute, 0, 1)
+		must(t, c.node(0).TransferLeadership(t.Context(), "n1"))
+		waitReady(t, c.node(0))
+		c.kill(0)
+		must(t, c.node(1).TransferLeadership(t.Context(), "n2"))
+		grant(t, c.backend(2), "k", "a")
 		c.killAll()
 		for i := range 3 {
 			c.start(i, withMaxTTL(time.Minute), func(cfg *Config) { cfg.HeartbeatTimeout = time.Minute }) // no election yet
