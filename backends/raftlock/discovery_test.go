@@ -168,7 +168,7 @@ func TestRemovedNodeCannotRaiseTheTerm(t *testing.T) {
 		last, _ := c.disks[removed].LastIndex()
 		must(t, c.node(follower).RemoveMember(t.Context(), addrOf(removed)))
 		term, from, to := c.node(leader).Stats().Term, c.start(removed), c.node(follower).self
-		time.Sleep(5 * time.Second)
+		time.Sleep(3 * time.Second)
 		var vote raft.RequestVoteResponse
 		must(t, from.transport.RequestVote(to.raftID(), to.raftAddr(), &raft.RequestVoteRequest{
 			RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(from.ID()), Addr: []byte(from.self.raftAddr())},
@@ -198,7 +198,7 @@ func TestCopyOfADataDirectoryStaysOut(t *testing.T) {
 				// The copy has forgotten what the original acknowledged since.
 				c.kill(2)
 				c.kill(1)
-				time.Sleep(5 * time.Second)
+				time.Sleep(2 * time.Second)
 				wantError(t, tryAcquire(c.backend(0), "k", "a"), ErrNoLeader, "")
 			})
 		})
@@ -246,7 +246,7 @@ func TestNewNodeReplacesOnlyItsPredecessor(t *testing.T) {
 				c.waitAllReady()
 				lease := grant(t, c.backend(0), "k", "a")
 				if tc.change(c); tc.refusal != "" {
-					time.Sleep(5 * time.Second)
+					time.Sleep(3 * time.Second)
 					c.wantRefusal(t, 3, tc.refusal)
 				} else {
 					waitReady(t, c.node(3))

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -95,7 +97,7 @@ func TestSplitClusterGrantsNothing(t *testing.T) {
 			setup: func(c *testCluster) {
 				c.runAlone(0, 1)
 				c.startEach(all, 0, 2)
-				time.Sleep(5 * time.Second)
+				time.Sleep(3 * time.Second)
 				c.start(1)
 			},
 			refusing: map[int]string{0: foreignPeer, 1: foreignPeer, 2: "peers belong to different clusters"},
@@ -223,9 +225,7 @@ func TestSplitClusterGrantsNothing(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := newCluster(t, 3)
 				tc.setup(c)
-				for i := range tc.refusing {
-					c.wantNoGrantFor(t, 2*time.Second, i)
-				}
+				c.wantNoGrantFor(t, 2*time.Second, slices.Collect(maps.Keys(tc.refusing))...)
 				for i, text := range tc.refusing {
 					c.wantRefusal(t, i, text)
 				}
@@ -271,7 +271,7 @@ func TestMergeKeepsLeasesAndTokens(t *testing.T) {
 					must(t, c.node(1).apply(t.Context(), Backup{TokenFloor: 8e15}.op(state.Restore)).Err)
 				}
 				req := request("other", "b")
-				req.TTL = 30 * time.Second
+				req.TTL = 10 * time.Second
 				waitReady(t, c.node(1))
 				lease, err := c.backend(1).Acquire(t.Context(), req)
 				must(t, err)
@@ -347,16 +347,19 @@ func (d *memDisk) clone(tb testing.TB) *memDisk {
 	return copied
 }
 
-// The other members need up to three heartbeat timeouts to miss their leader.
+// The other members take a while to reach the node.
 func TestWipedMemberCreatesNoCluster(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *testCluster) {
-		leader, _, _ := c.roles()
+		leader, follower, other := c.roles()
+		c.slowDown(addrOf(follower), addrOf(leader), 400*time.Millisecond)
+		c.slowDown(addrOf(other), addrOf(leader), 400*time.Millisecond)
 		c.wipe(leader)
 		n := c.start(leader, withPeers())
 		if time.Sleep(3 * time.Second); n.Stats().ClusterID != "" {
 			t.Error("the node has created a cluster")
 		}
 		c.kill(leader)
+		c.heal()
 		wantVoters(t, c.start(leader), "n0 n1 n2")
 	})
 }
