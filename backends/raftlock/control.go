@@ -195,6 +195,15 @@ func (n *Node) serveControl(conn net.Conn) {
 	_ = peer.Send(conn, resp) // the caller reports a missing response
 }
 
+func (n *Node) awaitControlTurn(ctx context.Context) (release func(), err error) {
+	select {
+	case n.controlTurn <- struct{}{}:
+		return func() { <-n.controlTurn }, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
 func (n *Node) execute(ctx context.Context, req controlRequest) (nodeInfo, error) {
 	if req.Action == actionFindings {
 		return nodeInfo{Findings: n.ownFindings()}, nil
@@ -202,12 +211,11 @@ func (n *Node) execute(ctx context.Context, req controlRequest) (nodeInfo, error
 	if req.Action == actionProbe {
 		return n.answerProbe(req.Sender), nil
 	}
-	select {
-	case n.controlTurn <- struct{}{}:
-		defer func() { <-n.controlTurn }()
-	case <-ctx.Done():
-		return nodeInfo{}, ctx.Err()
+	release, err := n.awaitControlTurn(ctx)
+	if err != nil {
+		return nodeInfo{}, err
 	}
+	defer release()
 	if n.raft.State() != raft.Leader {
 		return nodeInfo{}, errNotLeader
 	}

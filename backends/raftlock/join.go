@@ -86,7 +86,7 @@ func (n *Node) advanceMembership() error {
 	case !isMember: // removed, or still replaying older entries
 		return nil
 	case self.endpoint != n.self && n.raft.State() == raft.Leader:
-		return n.raft.AddNonvoter(n.self.raftID(), n.self.raftAddr(), 0, 0).Error() // a voter keeps its vote
+		return n.readdressSelf(ctx)
 	case self.endpoint != n.self && len(members) > 1:
 		return n.requestAdd(ctx, n.probeAll(ctx, members))
 	case !self.voter:

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/go-dlm/dlm/backends/raftlock/internal/link"
 )
 
 var errReaddressing = errors.New("the member's address is being changed")
@@ -20,6 +22,11 @@ type readdressing struct {
 
 // readdress stores a follower's new name and address. This runs on the leader.
 func (n *Node) readdress(ctx context.Context, old, node endpoint) error {
+	// The library accepts a change only once the last one, and an entry of this term,
+	// are committed. That may need this follower, so it cannot be suspended before.
+	if _, err := n.forward(ctx, link.Request{}); err != nil {
+		return err
+	}
 	change := &readdressing{old: old.raftAddr(), suspended: make(chan struct{}, 1)}
 	n.readdressing.Store(change)
 	defer n.readdressing.Store(nil)
@@ -29,7 +36,18 @@ func (n *Node) readdress(ctx context.Context, old, node endpoint) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	return n.awaitChange("member updated", node, n.raft.AddNonvoter(node.raftID(), node.raftAddr(), 0, 0)) // a voter keeps its vote
+	// A voter keeps its vote. The timeout ends the suspension if a new term has begun.
+	return n.awaitChange("member updated", node, n.raft.AddNonvoter(node.raftID(), node.raftAddr(), 0, n.cfg.stallTimeout()))
+}
+
+// readdressSelf stores the leader's new name and address.
+func (n *Node) readdressSelf(ctx context.Context) error {
+	release, err := n.awaitControlTurn(ctx) // its commit may need a follower that readdress suspends
+	if err != nil {
+		return err
+	}
+	defer release()
+	return n.raft.AddNonvoter(n.self.raftID(), n.self.raftAddr(), 0, 0).Error() // a voter keeps its vote
 }
 
 // checkReplication fails an append to an address that is being replaced.

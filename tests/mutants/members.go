@@ -45,6 +45,13 @@ var memberMutants = []mutant{
 		pkg:  "./backends/raftlock", test: "^TestMergeKeepsLeasesAndTokens$/^with_tokens_ahead",
 	},
 	{
+		name: "members/move-suspends-needed-follower",
+		file: "backends/raftlock/readdress.go",
+		old:  "if _, err := n.forward(ctx, link.Request{}); err != nil {",
+		new:  "if _, err := (link.Request{}), ctx.Err(); err != nil {",
+		pkg:  "./backends/raftlock", test: "^TestMovedFollowerIsNeededForTheMajority$",
+	},
+	{
 		name: "members/copy-votes",
 		file: "backends/raftlock/discovery.go",
 		old:  "n.isCopy.Store(true)",
