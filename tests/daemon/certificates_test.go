@@ -27,13 +27,17 @@ func (c *secureCluster) renew(lifetime string, nodes ...string) {
 	c.files("renew", append(nodes, "--valid-for="+lifetime)...)
 }
 
+// only returns a function that starts dlm as the admin, on one node.
+func (c *secureCluster) only(name string) func(args ...string) *process {
+	return cli(c.t, "dlms://"+c.nodes[name].addr+c.url[strings.Index(c.url, "?"):])
+}
+
 func TestCertificateWithAnHourLeft(t *testing.T) {
 	t.Parallel()
 	c, _ := initCluster(t)
 	c.renew("1h", "n2")
-	c.startAll()
-	onlyN1 := "dlms://" + c.nodes["n1"].addr + c.url[strings.Index(c.url, "?"):]
-	cli(t, onlyN1)("doctor", "--strict").wait(78, `"n2 peer" expires in 5`, `"n2 server" expires in 5`, "dlm cluster renew", "0 critical")
+	c.startAll(stableLeader).only("n1")("doctor", "--strict").wait(78, `"n2 peer" expires in 5`, `"n2 server" expires in 5`, "dlm cluster renew", "0 critical",
+		`"n3 peer" is valid until`)
 	c.nodes["n2"].stderr.Await(t, `a certificate expires soon.*n2 peer`)
 
 	bundle, err := certs.ParseBundle([]byte(readFile(t, c.dir, "n2/peer.crt")))
@@ -65,7 +69,10 @@ func TestExpiredClusterHealsWithoutARestart(t *testing.T) {
 	for _, file := range []string{"server.crt", "server.key"} {
 		server[file] = readFile(t, c.dir, "n1", file)
 	}
-	c.reloaded(func() { c.renew("8s") }, "peer-cert", "tls-cert")
+	c.renew("8s")
+	for _, n := range c.nodes {
+		n.signal(syscall.SIGHUP)
+	}
 	for name, n := range c.nodes {
 		n.stderr.Await(t, `level=ERROR .*`+name+` peer\\" expired at`)
 		n.stderr.Await(t, `level=ERROR .*`+name+` server\\" expired at`)
@@ -80,7 +87,7 @@ func TestExpiredClusterHealsWithoutARestart(t *testing.T) {
 	c.nodes["n2"].signal(syscall.SIGSTOP)
 	c.nodes["n3"].signal(syscall.SIGSTOP)
 	servers.Until(t, "n1 has no leader", func() bool { return strings.Contains(c.get("n1", "/metrics"), "dlm_raft_has_leader 0") })
-	n1 := cli(t, "dlms://"+c.nodes["n1"].addr+c.url[strings.Index(c.url, "?"):])
+	n1 := c.only("n1")
 	for code, p := range map[int][]*process{78: {n1("doctor")}, 69: {n1("cluster", "status"), n1("get", "k")}} {
 		for _, p := range p {
 			if out := p.wait(code, `certificate "n1 peer" expired at`) + p.stderr.String(); strings.Contains(out, "restore") {

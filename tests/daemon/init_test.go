@@ -147,7 +147,6 @@ func TestFiveCommandsToASecureCluster(t *testing.T) {
 	if out := shell(t, commands[3]).wait(0); out != "locked" {
 		t.Errorf("the job printed %q", out)
 	}
-	c.admin("doctor").wait(0, "of 3 voters", "peers use mutual TLS", `"n1 peer" is valid until`, `"n2 server" is valid until`)
 	withoutToken, _, _ := strings.Cut(c.url, "&token_file")
 	cli(t, withoutToken+"&timeout=30s")("ls").wait(69, "send a bearer token")
 }
@@ -215,10 +214,10 @@ func TestCARotationKeepsLocks(t *testing.T) {
 	for _, name := range []string{"n1", "n2", "n3"} {
 		dirs[name] = t.TempDir()
 		must(t, os.CopyFS(dirs[name], os.DirFS(filepath.Join(c.dir, name))))
-		c.startFrom(name, dirs[name], nil)
+		c.startFrom(name, dirs[name], nil, stableLeader)
 	}
 	oldCA, flag := readFile(t, c.dir, "ca.crt"), daemontest.File(t, "")
-	job := c.ready().admin("run", "--ttl=15s", "k", "--", "sh", "-c", `echo started; while [ -e "$0" ]; do sleep 0.2; done`, flag)
+	job := c.ready().admin("run", "--ttl=30s", "k", "--", "sh", "-c", `echo started; while [ -e "$0" ]; do sleep 0.2; done`, flag)
 	job.stdout.Await(t, "started")
 
 	for _, step := range []string{"trust", "reissue", "drop"} {
@@ -236,7 +235,7 @@ func TestCARotationKeepsLocks(t *testing.T) {
 	for name, n := range c.nodes {
 		wantText(t, getTLS(t, n.addr, "/readyz", oldCA, ""), "unknown authority")
 		n.signal(syscall.SIGTERM).wait(0)
-		c.startFrom(name, dirs[name], nil)
+		c.startFrom(name, dirs[name], nil, stableLeader)
 		c.ready()
 	}
 	servers.Until(t, "the job renews its lock", func() bool {

@@ -7,7 +7,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/go-dlm/dlm/backends/raftlock/internal/wire"
-
 )
 
 // Inspect finds the damage that [Open] would refuse, and changes nothing. It returns
