@@ -15,6 +15,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/certs"
 	"github.com/go-dlm/dlm/internal/certs/certstest"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/internal/reload"
 )
 
@@ -69,6 +70,9 @@ func TestExpiryIsNamedAndHeals(t *testing.T) {
 		"others": {nil, []int{1, 2}, `certificate "cert`},
 		"CA":     {[]certstest.Option{lastSeconds}, nil, `CA certificate "ca"`},
 	} {
+		if name != longtest.Pick("others", name) { // failing handshakes are costly
+			continue
+		}
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				ca := certstest.NewCA(t, "ca", test.ca...)
