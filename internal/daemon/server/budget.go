@@ -22,6 +22,9 @@ const (
 	maxRequests   = 1024 // of each kind, except streams and waiting calls
 	maxSteps      = 2048 // acquisitions beyond it wait, and so do releases
 	maxStoreReads = 32   // further reads wait
+	// maxSingleCalls bounds the LockService calls that are at the store. The others
+	// wait without using the CPU, so a flood does not delay other callers.
+	maxSingleCalls = 128
 )
 
 const (
@@ -43,6 +46,7 @@ type budget struct {
 	other     *pool
 
 	acquisitions, releases, storeReads *semaphore.Weighted
+	singleTries, singleHolds           *semaphore.Weighted // TryLock; Extend and Release
 }
 
 func newBudget() *budget {
@@ -50,7 +54,8 @@ func newBudget() *budget {
 		holding: newPool(0), acquiring: newPool(stallGrace), reads: newPool(stallGrace), pages: newPool(stallGrace),
 		waits: newPool(stallGrace), streams: newPool(stallGrace), snapshots: newPool(5 * stallGrace), other: newPool(stallGrace),
 		acquisitions: semaphore.NewWeighted(maxSteps), releases: semaphore.NewWeighted(maxSteps),
-		storeReads: semaphore.NewWeighted(maxStoreReads),
+		storeReads:  semaphore.NewWeighted(maxStoreReads),
+		singleTries: semaphore.NewWeighted(maxSingleCalls), singleHolds: semaphore.NewWeighted(maxSingleCalls),
 	}
 }
 

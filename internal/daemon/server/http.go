@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"runtime"
 	"time"
 
 	"github.com/go-dlm/dlm/internal/apiconv"
@@ -28,7 +29,7 @@ func (s *Server) newHTTPServer() *http.Server {
 	protocols.SetUnencryptedHTTP2(true)
 	return &http.Server{
 		// Connect would read an oversized body to its end.
-		Handler:   http.MaxBytesHandler(underAnyPath(s.mux), 2*apiconv.MaxMessageBytes),
+		Handler:   takeTurns(http.MaxBytesHandler(underAnyPath(s.mux), 2*apiconv.MaxMessageBytes)),
 		Protocols: &protocols,
 		TLSConfig: s.cfg.TLS,
 		HTTP2: &http.HTTP2Config{
@@ -43,6 +44,17 @@ func (s *Server) newHTTPServer() *http.Server {
 		ConnContext:    withConn,
 		ErrorLog:       slog.NewLogLogger(s.cfg.Logger.Handler(), slog.LevelWarn),
 	}
+}
+
+// takeTurns yields after each HTTP/1 request. A connection with pipelined requests that
+// fail at once would otherwise run for a whole time slice, and so would each of thousands.
+func takeTurns(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		next.ServeHTTP(w, r)
+		if r.ProtoMajor == 1 {
+			runtime.Gosched()
+		}
+	})
 }
 
 // trackConnection closes excess connections at once, so that their clients try

@@ -48,6 +48,13 @@ func (s lockService) Acquire(ctx context.Context, req *dlmv1.AcquireRequest) (*d
 	if err := checkName("label", req.Label, maxLabelLen); err != nil {
 		return nil, err
 	}
+	if wait == 0 {
+		tries := exchangeOf(ctx).budget.singleTries
+		if tries.Acquire(ctx, 1) != nil {
+			return nil, errNoRoom
+		}
+		defer tries.Release(1)
+	}
 	// Callers cannot choose the owner: two that chose the same would both hold the key.
 	owner := cmp.Or(req.Label, access.FromContext(ctx).Name) + "/" + rand.Text()
 	a := acquisition{Server: s.Server, giveUp: arrived.Add(wait), req: driver.Request{
@@ -70,6 +77,11 @@ func (s lockService) Extend(ctx context.Context, req *dlmv1.ExtendRequest) (*dlm
 	}
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
+	holds := exchangeOf(ctx).budget.singleHolds
+	if holds.Acquire(ctx, 1) != nil {
+		return nil, errNoRoom
+	}
+	defer holds.Release(1)
 	batch := []driver.Renewal{{Lease: driver.Lease{Key: req.Key, Owner: req.Owner, Token: req.Token, TTL: req.Ttl.AsDuration()}}}
 	s.store.extend(ctx, batch)
 	return &dlmv1.ExtendResponse{Ttl: durationpb.New(batch[0].Lease.TTL), ValidFor: validity(0, batch[0].Lease)}, batch[0].Err
@@ -81,6 +93,11 @@ func (s lockService) Release(ctx context.Context, req *dlmv1.ReleaseRequest) (*d
 	}
 	ctx, cancel := detach(ctx)
 	defer cancel()
+	holds := exchangeOf(ctx).budget.singleHolds
+	if holds.Acquire(ctx, 1) != nil {
+		return nil, errNoRoom
+	}
+	defer holds.Release(1)
 	return &dlmv1.ReleaseResponse{}, s.store.release(ctx, driver.Lease{Key: req.Key, Owner: req.Owner, Token: req.Token})
 }
 

@@ -59,15 +59,34 @@ func (c *stuckCaller) SetWriteDeadline(deadline time.Time) error {
 }
 
 // gatedStore holds acquisitions of the key "gated" until the test ends, and counts reads.
+// It takes a second for each call on the key "slow", and counts those too.
 type gatedStore struct {
 	*memlock.Backend
-	reads atomic.Int64
+	reads, slowCalls atomic.Int64
+}
+
+func (s *gatedStore) delay(key string) {
+	if key == "slow" {
+		s.slowCalls.Add(1)
+		time.Sleep(time.Second)
+	}
+}
+
+func (s *gatedStore) Extend(ctx context.Context, batch []driver.Renewal) {
+	s.delay(batch[0].Lease.Key)
+	s.Backend.Extend(ctx, batch)
+}
+
+func (s *gatedStore) Release(ctx context.Context, lease driver.Lease) error {
+	s.delay(lease.Key)
+	return s.Backend.Release(ctx, lease)
 }
 
 func (s *gatedStore) Acquire(ctx context.Context, req driver.Request) (driver.Lease, error) {
 	if req.Key == "gated" {
 		<-ctx.Done()
 	}
+	s.delay(req.Key)
 	return s.Backend.Acquire(ctx, req)
 }
 
@@ -221,6 +240,27 @@ func TestStuckCallerCostsNoLock(t *testing.T) {
 			}
 			r := o.call(batch, steps(acquireStep("free", "o"), `{"extend":`+o.hold("third")+`}`))
 			r.want(o.t, http.StatusOK, "REASON_RATE_LIMITED", `"third"`)
+		})
+	}
+}
+
+func TestFloodOfSingleCallsWaitsItsTurn(t *testing.T) {
+	for method, body := range map[string]string{
+		"Extend":  `{"key":"slow","owner":"x","token":1,"ttl":"1s"}`,
+		"Release": `{"key":"slow","owner":"x","token":1}`,
+		"TryLock": `{"key":"slow","ttl":"60s"}`,
+		"Acquire": `{"key":"slow","ttl":"60s","wait":"0s"}`,
+	} {
+		runOffline(t, method, server.Limits{MaxLocks: 1000, MaxWaiters: 1000}, func(o *offline) {
+			lease := o.hold("k")
+			o.jam(300, "LockService/"+method, body)
+			o.succeedAtOnce("DriverService/Batch", steps(`{"extend":`+lease+`}`))
+			for _, want := range []int64{128, 256, 300} {
+				if got := o.store.slowCalls.Load(); got != want {
+					o.t.Errorf("%d calls have reached the store, want %d", got, want)
+				}
+				time.Sleep(time.Second)
+			}
 		})
 	}
 }
