@@ -30,17 +30,20 @@ func sameFile(a, b string) bool {
 
 // loadDataDir makes data-dir absolute. A node that starts in the wrong directory
 // grants keys that are held, so it refuses one that may have moved with the working
-// directory, the user or a variable. An absolute path is always accepted.
+// directory, the user or a variable.
 func (c *Config) loadDataDir(env dlmurl.Env) error {
 	written := c.raft.Dir
 	dir, err := resolveDataDir(written, env)
 	if err != nil {
 		return fmt.Errorf("data-dir: %w", err)
 	}
+	if err := checkNotBesideNode(dir); err != nil {
+		return err
+	}
 	if c.raft.Dir = dir; dir == "" || dir == filepath.Clean(written) && c.dataBesideConfig == "" {
 		return nil
 	}
-	c.location = newLocation(env, c.listen, "data-dir="+cmp.Or(c.dataBesideConfig, written), dir)
+	c.location = newLocation(env, c.listener(), "data-dir="+filepath.Clean(cmp.Or(c.dataBesideConfig, written)), dir)
 	earlier := c.location.earlier()
 	if !holdsNode(dir) && c.dataBesideConfig == "" {
 		earlier = append(earlier, c.likelyDataDirs(written, env)...)
@@ -50,6 +53,22 @@ func (c *Config) loadDataDir(env dlmurl.Env) error {
 			return fmt.Errorf("data-dir is now %s, but there is earlier data in %s, whose locks would be granted again; "+
 				"set data-dir to the absolute path %[2]s to keep them, or to %[1]s for a separate cluster", dir, other)
 		}
+	}
+	return nil
+}
+
+// checkNotBesideNode refuses a new directory that misses a node's by one level.
+func checkNotBesideNode(dir string) error {
+	if dir == "" || holdsNode(dir) {
+		return nil
+	}
+	meant := filepath.Join(dir, "raft")
+	if base := filepath.Base(dir); base == "log" || base == "snapshots" {
+		meant = filepath.Dir(dir)
+	}
+	if holdsNode(meant) {
+		return fmt.Errorf("data-dir is %s, but there is earlier data in %s, whose locks would be granted again; "+
+			"set data-dir to %[2]s to keep them, or to another directory for a separate cluster", dir, meant)
 	}
 	return nil
 }

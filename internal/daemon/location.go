@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/go-dlm/dlm/dlmurl"
@@ -22,11 +23,22 @@ type location struct {
 	records []string // the first is written, and all are read
 }
 
-// newLocation keeps one record for each setting and API port: the nodes of one
-// machine may share a relative path, but not a port.
-func newLocation(env dlmurl.Env, listen, setting, path string) *location {
-	_, port, _ := net.SplitHostPort(listen)
-	name := fmt.Sprintf("%.8x", sha256.Sum256([]byte(port+" "+setting)))
+// listener tells the nodes of one machine apart. Hosts that overlap count as one.
+func (c *Config) listener() string {
+	host, port, _ := net.SplitHostPort(c.listen)
+	if slices.Contains([]string{"0.0.0.0", "::", "localhost", "127.0.0.1", "::1"}, host) {
+		host = ""
+	}
+	if port == "0" {
+		return c.raft.Listen
+	}
+	return host + ":" + port
+}
+
+// newLocation keeps one record for each setting and listener: the nodes of one
+// machine may share a relative path, but not an address.
+func newLocation(env dlmurl.Env, listener, setting, path string) *location {
+	name := fmt.Sprintf("%.8x", sha256.Sum256([]byte(listener+" "+setting)))
 	l := &location{path: path}
 	for _, home := range homeDirs(env) {
 		l.records = append(l.records, filepath.Join(home, homeStateDir, "locations", name))
@@ -79,7 +91,7 @@ func (c *Config) checkStoreFile(env dlmurl.Env) error {
 	if file == "" || strings.Contains(c.storeURL, file) {
 		return nil
 	}
-	c.location = newLocation(env, c.listen, "store="+c.storeURL, file)
+	c.location = newLocation(env, c.listener(), "store="+c.storeURL, file)
 	for _, other := range c.location.earlier() {
 		if exists(other) && !sameFile(other, file) {
 			return fmt.Errorf("store is now %s, but there is earlier data in %s, whose locks would be granted again; "+
