@@ -72,21 +72,22 @@ func content(dir string) (string, error) {
 		return "", err
 	}
 	defer s.Close()
-	text := fmt.Sprintln(s.Identity)
+	var text bytes.Buffer
+	fmt.Fprintln(&text, s.Identity)
 	for _, key := range []string{termKey, voteTermKey, voteKey} {
 		value, err := s.Log.Get([]byte(key))
-		text += fmt.Sprintln(string(value), err)
+		fmt.Fprintln(&text, string(value), err)
 	}
 	last, _ := s.Log.LastIndex()
 	for i := uint64(5); i <= last; i++ {
 		var e raft.Log
-		text += fmt.Sprintln(s.Log.GetLog(i, &e), e.Term, string(e.Data))
+		fmt.Fprintln(&text, s.Log.GetLog(i, &e), e.Term, string(e.Data))
 	}
 	list, err := s.Snapshots.List()
 	for _, meta := range list {
-		text += fmt.Sprintln(meta.Index, meta.Term, meta.Size, meta.Configuration)
+		fmt.Fprintln(&text, meta.Index, meta.Term, meta.Size, meta.Configuration)
 	}
-	return text, errors.Join(err, s.Log.SetUint64([]byte(termKey), 3))
+	return text.String(), errors.Join(err, s.Log.SetUint64([]byte(termKey), 3))
 }
 
 // The long form flips a bit in each byte that is in use.
