@@ -165,7 +165,11 @@ func (o *operator) missReplacement() {
 			o.kill(h)
 		}
 	}
+	for _, h := range where(o.members(), (*host).working) {
+		servers.Until(o.t, h.name+" steps down", func() bool { return !h.Status().Leads() })
+	}
 	o.launch(absent)
+	o.settle()
 }
 
 // grow adds a node that joins by itself, or by dlm cluster add.
@@ -282,4 +286,5 @@ func (o *operator) slowDisk() {
 	h.slow = true
 	o.touch()
 	servers.Until(o.t, "a sync is delayed", func() bool { return h.Disk().Delayed() > before })
+	o.settle()
 }

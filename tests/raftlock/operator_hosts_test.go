@@ -143,6 +143,7 @@ func (o *operator) restoreMajority() {
 
 func (o *operator) repairAll() {
 	o.restoreMajority()
+	o.settle()
 	for _, h := range o.members() {
 		if !h.working() || !slices.ContainsFunc(o.majority(), h.knows) {
 			o.restart(h)
