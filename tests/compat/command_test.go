@@ -13,8 +13,9 @@ import (
 )
 
 const (
-	key      = "billing/nightly report:ü" // needs escaping in every store
-	exitHeld = 75
+	key             = "billing/nightly report:ü" // needs escaping in every store
+	exitHeld        = 75
+	exitUnavailable = 69
 )
 
 // command is one version of dlm on one store.

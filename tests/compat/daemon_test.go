@@ -5,6 +5,7 @@ package compat_test
 import (
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/go-dlm/dlm/internal/verify"
@@ -87,4 +88,32 @@ func (u *upgrade) step(name string, change func()) {
 	change()
 	end()
 	must(u.t, u.run.AwaitRecovery(u.t.Context()))
+}
+
+// Shortening a pause is an entry of version 2, which the release cannot read.
+func TestNewEntryWaitsForAllMembers(t *testing.T) {
+	forEachDaemonRelease(t, func(t *testing.T, old string) {
+		nodes := newNodes(t, 2)
+		startCluster(nodes, old, newBinary)
+		admin, backup := nodes[1].client(newBinary), filepath.Join(t.TempDir(), "backup")
+		admin.run(t, 0, "", "cluster", "snapshot", backup)
+		admin.run(t, 0, "", "cluster", "restore", backup, "--grant-delay=1h")
+		for _, leader := range nodes {
+			leader.lead()
+			admin.run(t, exitUnavailable, "upgrade", "cluster", "shorten-pause", "0")
+			nodes[0].client(old).run(t, 0, "grants are paused", "cluster", "status")
+		}
+		nodes[0].Terminate()
+		nodes[0].startAmong(nodes, newBinary).WaitReady()
+		admin.run(t, 0, "shortened", "cluster", "shorten-pause", "0")
+		nodes[0].client(old).run(t, 0, "", "run", key, "--", "true")
+
+		// There is no way back: the release stops at the entry, and does not skip it.
+		nodes[0].Terminate()
+		nodes[0].startAmong(nodes, old)
+		if code, output := nodes[0].WaitExit(); code == 0 || !strings.Contains(output, "upgrade") {
+			t.Fatalf("the release exited with %d, want a failure that says to upgrade:\n%s", code, output)
+		}
+		nodes[0].startAmong(nodes, newBinary).WaitReady()
+	})
 }

@@ -3,9 +3,11 @@
 package compat_test
 
 import (
+	"bytes"
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"reflect"
 	"strings"
@@ -13,6 +15,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/backends/raftlock"
 	"github.com/go-dlm/dlm/driver"
 )
 
@@ -46,6 +49,11 @@ func passData(t *testing.T, writer, reader string) {
 		expectRestore(t, reader, backup, last)
 	}
 	first.Kill()
+	if reader == newBinary {
+		backup := filepath.Join(t.TempDir(), "backup")
+		first.client(reader).run(t, 0, "", "cluster", "snapshot", backup, "--data-dir", first.DataDir())
+		expectRestore(t, reader, backup, last)
+	}
 
 	first.start(reader, patientWaiters).WaitReady()
 	expectLocks(first, want)
@@ -151,5 +159,13 @@ func expectRestore(t *testing.T, binary, backup string, last int64) {
 	if paused, err := time.ParseDuration(n.Status().GrantsPaused); err != nil || paused.Round(time.Hour) != 24*time.Hour {
 		t.Fatalf("grants are paused for %v (%v), want 24h", paused, err)
 	}
-	n.client(binary).run(t, 0, fmt.Sprint("above ", last, ","), "cluster", "restore", backup)
+	if binary != newBinary { // the release prints the backup's counter
+		n.client(binary).run(t, 0, fmt.Sprint("above ", last, ","), "cluster", "restore", backup)
+		return
+	}
+	data, err := os.ReadFile(backup)
+	must(t, err)
+	if b, err := raftlock.ReadBackup(bytes.NewReader(data)); err != nil || b.TokenFloor != last {
+		t.Fatalf("got the backup %+v, %v; want the token floor %d", b, err, last)
+	}
 }
