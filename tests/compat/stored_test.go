@@ -40,7 +40,11 @@ func passData(t *testing.T, writer, reader string) {
 	first, second := nodes[0], nodes[1]
 	first.start(writer, patientWaiters).WaitReady()
 	inSnapshot := populate(first, "snapshot/")
-	first.FillLog(18) // in more entries than a compaction keeps
+	if writer == newBinary {
+		first.FillLog(256)
+	} else {
+		first.FillLog(18) // the release keeps 2,048 entries of any size
+	}
 	inLog := populate(first, "log/")
 	want, last := locks(first), nextToken(first)
 	for _, client := range []string{writer, reader} {

@@ -169,6 +169,7 @@ func (o *operator) missReplacement() {
 		servers.Until(o.t, h.name+" steps down", func() bool { return !h.Status().Leads() })
 	}
 	o.launch(absent)
+	o.restoreMajority()
 	o.settle()
 }
 
@@ -243,17 +244,19 @@ func (o *operator) rotateCA() {
 	}
 }
 
-// changeCertificates returns when all running nodes have loaded the new files.
+// changeCertificates returns when all running nodes have loaded the new files, by
+// themselves or on SIGHUP.
 func (o *operator) changeCertificates(args ...string) {
-	hosts, signal := where(o.members(), (*host).working), !o.chance(4)
-	o.awaitLog(where(o.hosts, func(h *host) bool { return h.up }), `msg="loaded changed files"`, func() {
-		o.mustRun(append([]string{"cluster"}, args...)...)
+	hosts := where(o.hosts, (*host).Running)
+	change := func() { o.mustRun(append([]string{"cluster"}, args...)...) }
+	if o.chance(3) {
+		o.awaitLog(hosts, "loaded changed files", change)
+	} else {
+		change()
 		for _, h := range hosts {
-			if signal {
-				h.Reload()
-			}
+			o.awaitLog([]*host{h}, "reloaded clients and certificates", h.Reload)
 		}
-	})
+	}
 	o.touch()
 }
 

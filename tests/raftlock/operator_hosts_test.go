@@ -94,7 +94,8 @@ func (o *operator) awaitMembers(majority []*host) {
 			return o.checkMembership(h.Status(), joined)
 		})
 		h.role = voter
-		h.stored = where(o.members(), func(m *host) bool { return slices.Contains(joined, m) || slices.Contains(h.stored, m) })
+		known := slices.Concat(joined, h.stored, majority[0].stored)
+		h.stored = where(o.members(), func(m *host) bool { return slices.Contains(known, m) })
 	}
 	o.settled = true
 }
