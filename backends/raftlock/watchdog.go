@@ -96,7 +96,7 @@ func (p *proposer) yieldIfSlow(ctx context.Context) {
 	first := p.surveyed.IsZero()
 	if p.surveyed = time.Now(); !s.canDoBetter() {
 		if first {
-			n.cfg.Logger.Warn("the disk is slow, and no majority of faster nodes can take over", "write_latency", latency)
+			n.cfg.Logger.Warn("the disk is slow, and no majority of faster nodes can take over; clients may need a longer timeout", "write_latency", latency)
 		}
 		return
 	}

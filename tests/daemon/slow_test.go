@@ -2,6 +2,7 @@ package daemon_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -172,7 +173,7 @@ func TestKeyWithManyReaders(t *testing.T) {
 		}
 		work[key] = n.metric("process_cpu_seconds_total") - before
 	}
-	// Scanning the readers costs some thirty times as much. Package memtable counts exactly.
+	// Scanning the readers costs some fifty times as much. Package memtable counts exactly.
 	if t.Logf("CPU seconds: %v", work); work["hot"] > 8*work["cold"] {
 		t.Error("waiters cost more on the key with many readers")
 	}
@@ -196,14 +197,15 @@ func TestUnreadListsCostNoLock(t *testing.T) {
 	t.Parallel()
 	n, f := serve(t).ready(), rig.Fixture{T: t}
 	b := dial(t, patient, n.addr)
-	m := f.Manage(b, nil)
-	lock := f.Acquire(m, "k", time.Minute)
-	waiter := f.AcquireAsync(m, "k", time.Minute)
+	lease, err := b.Acquire(t.Context(), driver.Request{Key: "k", Owner: "holder", TTL: time.Hour, Limit: 1})
+	must(t, err)
+	waiter := f.AcquireAsync(f.Manage(b, nil), "k", time.Minute)
 	daemontest.AwaitWaiters(t, b, "k", 1)
-	requestEach(t, n, 40, "reader", driver.Request{Key: "listed", TTL: time.Hour, Limit: 1, Mode: driver.Shared})
+	requestEach(t, n, 50, strings.Repeat("r", 60), driver.Request{Key: "listed", TTL: time.Hour, Limit: 1, Mode: driver.Shared})
 
 	leaveUnread(t, n, true, 1100, dlmv1connect.LockServiceListProcedure, "{}")
-	must(t, lock.Extend(f.Ctx(), time.Minute))
-	f.Release(lock)
+	renewal := []driver.Renewal{{Lease: lease}}
+	b.Extend(t.Context(), renewal) // a manager would retry until the responses time out
+	must(t, errors.Join(renewal[0].Err, b.Release(t.Context(), lease)))
 	f.Release(f.Await(waiter, "the waiter"))
 }
