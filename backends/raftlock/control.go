@@ -64,6 +64,7 @@ type nodeInfo struct {
 	Alone    bool          `json:"alone,omitempty"`   // it is the only voter
 	Copy     bool          `json:"copy,omitempty"`    // see detectCopy
 	Remains  *remains      `json:"remains,omitempty"` // only between clusters
+	MetTTL   time.Duration `json:"met_ttl,omitempty"` // see metTTL
 
 	WriteLatency time.Duration `json:"write_latency,omitempty"`
 	Writing      bool          `json:"writing,omitempty"`    // so the latency may turn out higher
@@ -85,7 +86,7 @@ func (n *Node) info() nodeInfo {
 		Standalone: n.cfg.standalone(), Peers: n.cfg.Peers, Restore: n.origin, Limits: n.cfg.limits(),
 		Applied: n.fsm.stats().Index, LastIndex: n.raft.LastIndex(), EntryVersion: state.EntryVersion,
 		Instance: n.instance, Uptime: time.Since(n.startedAt), Members: members, Alone: n.alone(), Copy: n.isCopy.Load(),
-		WriteLatency: n.disk.latency(), Writing: n.disk.writing(), ReadLinks: true, HasFindings: true,
+		WriteLatency: n.disk.latency(), Writing: n.disk.writing(), ReadLinks: true, HasFindings: true, MetTTL: n.metTTL(),
 	}
 }
 

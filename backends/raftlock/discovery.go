@@ -144,6 +144,7 @@ func (n *Node) survey(ctx context.Context) []probed {
 	addrs = slices.DeleteFunc(slices.Compact(addrs), func(addr string) bool { return !isDialable(addr) })
 	responses := n.askAll(ctx, atAddresses(addrs), controlRequest{Action: actionProbe, Sender: n.introduction()})
 	n.book.update(n.self.ID, members, responses)
+	n.noteClusters(n.listedPeers(responses))
 	for _, p := range responses {
 		n.recordRemains(p.info)
 	}

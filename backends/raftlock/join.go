@@ -114,6 +114,7 @@ func (n *Node) createOrJoin(ctx context.Context) error {
 		return nil // a leader that misses a member at this address dials it by then
 	}
 	peers := n.probeAll(ctx, others)
+	n.noteClusters(peers)
 	cluster, err := n.chooseCluster(peers)
 	if err != nil {
 		return err
@@ -185,6 +186,10 @@ func (n *Node) createCluster(founders []nodeInfo) error {
 		cluster.GrantDelay = max(cluster.GrantDelay, f.Restore.GrantDelay)
 		conf.Servers = append(conf.Servers, raft.Server{ID: f.Self.raftID(), Address: f.Self.raftAddr()})
 	}
+	restored := isRestored(cluster)
+	if err := n.inheritPause(&cluster, founders); err != nil {
+		return err
+	}
 	if err := n.adoptCluster(cluster); err != nil {
 		return err
 	}
@@ -192,7 +197,7 @@ func (n *Node) createCluster(founders []nodeInfo) error {
 		n.haltOnStorage(fmt.Errorf("cannot create the cluster; start again on an empty directory: %w", err))
 		return err
 	}
-	if cluster.TokenFloor != 0 || cluster.GrantDelay != 0 {
+	if restored {
 		n.logRestore(cluster.GrantDelay)
 	}
 	n.cfg.Logger.Info("cluster created", "cluster", n.currentCluster().ID, "members", len(founders))

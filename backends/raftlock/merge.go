@@ -83,6 +83,8 @@ type peerRecords struct {
 	// Shrunk says that all other voters were removed, and Former is the peer list of that time.
 	Shrunk bool     `json:"shrunk,omitempty"`
 	Former []string `json:"former,omitempty"`
+	// Met has the maximum TTL of the clusters that the node met before it had one, by peer address.
+	Met map[string]time.Duration `json:"met,omitempty"`
 	// Token is the highest one that another cluster has reported.
 	Token int64 `json:"token,omitempty"`
 	// Leases has the end of the last lease of other clusters, by peer address.
@@ -90,7 +92,7 @@ type peerRecords struct {
 }
 
 func (h *peerHistory) load(store raft.StableStore) error {
-	h.store, h.Leases = store, make(map[string]time.Time)
+	h.store, h.Met, h.Leases = store, make(map[string]time.Duration), make(map[string]time.Time)
 	data, err := store.Get(historyKey)
 	if err != nil && err.Error() != "not found" { // the library's convention
 		return err

@@ -157,6 +157,7 @@ func (n *Node) noteClaim(h peer.Hello) {
 	if h.Cluster.ID == "" || h.Cluster.ID == n.currentCluster().ID {
 		return
 	}
+	defer n.noteCluster(anyPeer, h.MaxTTL) // it writes to disk, so the claim comes first
 	n.claims.mu.Lock()
 	defer n.claims.mu.Unlock()
 	old, known := n.claims.seen[h.Cluster.ID]

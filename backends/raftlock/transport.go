@@ -49,7 +49,7 @@ func (n *Node) dial(ctx context.Context, to endpoint, service peer.Service) (net
 	}
 	hello := peer.Hello{Service: service, Addr: n.self.Addr, To: to.ID}
 	if to.ID != "" {
-		hello.Cluster = n.currentCluster()
+		hello.Cluster, hello.MaxTTL = n.currentCluster(), n.cfg.MaxTTL
 	}
 	conn, err := n.port.Dial(ctx, n.book.locate(to).Addr, hello)
 	if err != nil && to.ID != "" {

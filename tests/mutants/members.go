@@ -65,4 +65,32 @@ var memberMutants = []mutant{
 		new:  "behind || len(voters) > 0",
 		pkg:  "./backends/raftlock", test: "^TestRemovedNodeCannotRaiseTheTerm$",
 	},
+	{
+		name: "members/successor-grants-at-once",
+		file: "backends/raftlock/succession.go",
+		old:  "min(f.MetTTL, dlm.MaxTTL)",
+		new:  "min(f.MetTTL, 0)",
+		pkg:  "./backends/raftlock", test: "^TestNewClusterWaitsForTheOneItMet$/^wiped_in_turn$",
+	},
+	{
+		name: "members/successor-forgets-a-claim",
+		file: "backends/raftlock/succession.go",
+		old:  "addr == anyPeer || slices",
+		new:  "slices",
+		pkg:  "./backends/raftlock", test: "^TestNewClusterWaitsForTheOneItMet$/^only_dialled$",
+	},
+	{
+		name: "members/successor-ignores-a-restore",
+		file: "backends/raftlock/succession.go",
+		old:  "if isRestored(*cluster) {",
+		new:  "if cluster.TokenFloor != 0 {",
+		pkg:  "./backends/raftlock", test: "^TestNewClusterWaitsForTheOneItMet$/^restored$",
+	},
+	{
+		name: "members/joining-node-revives-a-cluster",
+		file: "backends/raftlock/succession.go",
+		old:  "own.GrantDelay < n.metTTL()",
+		new:  "own.GrantDelay < 0",
+		pkg:  "./backends/raftlock", test: "^TestJoiningNodeDoesNotRecreateItsCluster$",
+	},
 }

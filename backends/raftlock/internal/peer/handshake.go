@@ -42,6 +42,8 @@ type Hello struct {
 	From    string          `json:"from"`
 	// Addr is the sender's advertised address. Older releases omit it.
 	Addr string `json:"addr,omitempty"`
+	// MaxTTL is the longest lease that the sender grants. Older releases omit it.
+	MaxTTL time.Duration `json:"max_ttl,omitempty"`
 	// To is the ID that the receiver must have. The Raft library does not check
 	// it, and would count a node that lost its disk as the member it once was.
 	// Only Control connections may leave it empty.
