@@ -78,7 +78,11 @@ func (b *Backend) Cluster(ctx context.Context, f func(dlmv1connect.ClusterServic
 	if err != nil {
 		return err
 	}
-	err = f(dlmv1connect.NewClusterServiceClient(n, n.url, clientOptions))
+	return b.callCluster(ctx, n, f)
+}
+
+func (b *Backend) callCluster(ctx context.Context, n *node, f func(dlmv1connect.ClusterServiceClient) error) error {
+	err := f(dlmv1connect.NewClusterServiceClient(n, n.url, clientOptions))
 	if _, fromRPC := errors.AsType[*connect.Error](err); fromRPC {
 		return b.rpcError(ctx, n, err)
 	}

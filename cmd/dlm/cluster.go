@@ -59,6 +59,19 @@ func (c *clusterCLI) daemonStore() (*dlmurl.Store, error) {
 
 // call connects, runs f, and prints the message that f returns on success.
 func (c *clusterCLI) call(cmd *cobra.Command, f func(context.Context, clusterAPI) (string, error)) error {
+	return c.connect(cmd, func(ctx context.Context, remote *remotelock.Backend) error {
+		return remote.Cluster(ctx, func(api clusterAPI) error {
+			message, err := f(ctx, api)
+			if err == nil && message != "" {
+				c.say("%s", message)
+			}
+			return err
+		})
+	})
+}
+
+// connect runs f on the selected daemon, within --timeout.
+func (c *clusterCLI) connect(cmd *cobra.Command, f func(context.Context, *remotelock.Backend) error) error {
 	if c.timeout <= 0 {
 		return usageError("--timeout is %v, must be positive", c.timeout)
 	}
@@ -77,13 +90,7 @@ func (c *clusterCLI) call(cmd *cobra.Command, f func(context.Context, clusterAPI
 		callCtx, cancel := context.WithTimeout(ctx, c.timeout)
 		defer cancel()
 		remote, _ := driver.As[*remotelock.Backend](backend)
-		return storeError(ctx, store, remote.Cluster(callCtx, func(api clusterAPI) error {
-			message, err := f(callCtx, api)
-			if err == nil && message != "" {
-				c.say("%s", message)
-			}
-			return err
-		}))
+		return storeError(ctx, store, f(callCtx, remote))
 	})
 }
 

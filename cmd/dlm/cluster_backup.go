@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -14,6 +15,7 @@ import (
 
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 	"github.com/go-dlm/dlm/backends/raftlock"
+	"github.com/go-dlm/dlm/backends/remotelock"
 	"github.com/go-dlm/dlm/internal/daemon"
 )
 
@@ -25,13 +27,17 @@ func (c *clusterCLI) snapshot() *cobra.Command {
 		Long: `Save a backup from a running node, or from the data directory of a stopped one.
 
 A backup from a stopped node, or from one without a quorum, is marked as possibly
-stale. It restores like any other.`,
+stale. It restores like any other. Without a quorum, all nodes in --backend are
+asked, and the most advanced state is saved.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !cmd.Flags().Changed("data-dir") {
-				return c.call(cmd, func(ctx context.Context, api clusterAPI) (string, error) {
-					backup, err := daemon.SaveSnapshot(ctx, api, args[0])
-					return describeSaved(args[0], backup, "the node has no quorum"), explainSave(args[0], err)
+				return c.connect(cmd, func(ctx context.Context, remote *remotelock.Backend) error {
+					backup, err := daemon.SaveSnapshot(ctx, remote.ClusterOrNodes, args[0])
+					if err == nil {
+						c.say("%s", describeSaved(args[0], backup, "the node has no quorum"))
+					}
+					return explainSave(args[0], err)
 				})
 			}
 			if dir == "" {
@@ -62,6 +68,10 @@ func explainSave(path string, err error) error {
 	}
 	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
 		return exitWith(exitInternal, "cannot write %s: %w", quote(path), pathErr.Err)
+	}
+	if err != nil && strings.Contains(err.Error(), "has no backup") { // the API has no code for it
+		return exitWith(exitStore, "no node that responds has the cluster's state: %s. Start a surviving member and list it in --backend, "+
+			"read its directory with --data-dir, or use an earlier backup", printable(strings.ReplaceAll(err.Error(), "\n", "; ")))
 	}
 	return err
 }

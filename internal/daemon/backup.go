@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -9,6 +10,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"sync"
 
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 	"github.com/go-dlm/dlm/api/dlm/v1/dlmv1connect"
@@ -29,10 +31,54 @@ func ReadBackupFile(path string) (raftlock.Backup, error) {
 	return backup, nil
 }
 
-// SaveSnapshot downloads a snapshot, which is stale if the node has no leader. It
-// replaces the file only with a complete, verified one.
-func SaveSnapshot(ctx context.Context, cluster dlmv1connect.ClusterServiceClient, path string) (raftlock.Backup, error) {
-	return saveBackup(path, func(w io.Writer) error { return downloadSnapshot(ctx, cluster, w) })
+// Nodes calls a function for one or more nodes, possibly concurrently. It fails
+// unless a call succeeds.
+type Nodes func(context.Context, func(dlmv1connect.ClusterServiceClient) error) error
+
+// SaveSnapshot downloads the nodes' snapshots and saves the most advanced, which is
+// stale if they have no leader. It replaces the file only with a complete, verified one.
+func SaveSnapshot(ctx context.Context, nodes Nodes, path string) (raftlock.Backup, error) {
+	return saveBackup(path, func(w io.Writer) error {
+		var best bestSnapshot
+		err := nodes(ctx, func(cluster dlmv1connect.ClusterServiceClient) error {
+			var data bytes.Buffer
+			if err := downloadSnapshot(ctx, cluster, &data); err != nil {
+				return err
+			}
+			return best.offer(data.Bytes())
+		})
+		if err == nil {
+			_, err = w.Write(best.data)
+		}
+		return err
+	})
+}
+
+// bestSnapshot keeps the most advanced of the snapshots of one cluster.
+type bestSnapshot struct {
+	mu     sync.Mutex
+	data   []byte
+	source raftlock.BackupSource
+}
+
+func (b *bestSnapshot) offer(data []byte) error {
+	backup, err := raftlock.ReadBackup(bytes.NewReader(data))
+	if err != nil {
+		return fmt.Errorf("the response is not a valid snapshot: %w", err)
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.data == nil || isAhead(backup.Source, b.source) {
+		b.data, b.source = data, backup.Source
+	}
+	return nil
+}
+
+func isAhead(a, b raftlock.BackupSource) bool {
+	if a.Stale != b.Stale {
+		return b.Stale
+	}
+	return cmp.Or(cmp.Compare(a.LastToken, b.LastToken), cmp.Compare(a.LongestLease, b.LongestLease)) > 0
 }
 
 // SaveDirSnapshot is [SaveSnapshot] for the data directory of a stopped node.
