@@ -96,13 +96,13 @@ func TestBackupIsNeverIgnored(t *testing.T) {
 	withCluster(t, func(t *testing.T, c *testCluster) {
 		c.kill(0)
 		_, err := c.tryStart(0, restore(6))
-		wantError(t, err, driver.ErrInvalid, "created without this backup")
+		wantError(t, err, driver.ErrInvalid, "created without this token floor")
 		waitReady(t, c.start(0, restore(5)))
 		joining, err := c.tryStart(3, restore(6))
 		if err == nil {
 			<-joining.Done()
 			err = joining.Err()
 		}
-		wantError(t, err, driver.ErrInvalid, "created without this backup")
+		wantError(t, err, driver.ErrInvalid, "created without this token floor")
 	}, restore(5))
 }

@@ -33,7 +33,7 @@ func (b *Backend) Check(ctx context.Context) ([]driver.Finding, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	return append(findings, n.checkPeerSecurity(), n.checkCapacity()), nil
+	return append(n.dropOutdated(findings), n.checkPeerSecurity(), n.checkCapacity()), nil
 }
 
 func (n *Node) checkLeader(ctx context.Context) driver.Finding {
@@ -67,6 +67,9 @@ func (n *Node) checkMember(m probed, newest uint64) driver.Finding {
 	switch lag := newest - m.info.Applied; {
 	case m.err != nil:
 		f.Detail, f.Fix = "unreachable: "+m.err.Error(), "start the node, or remove it from the cluster"
+		if _, known := n.leader(); !known {
+			f.Fix = "start the node; removing it needs a leader"
+		}
 	case !m.voter || lag > lagWarning:
 		f.Detail, f.Fix = fmt.Sprintf("catching up, %d entries behind", lag), "if this lasts, check the node's disk and network"
 	case m.info.Limits != n.cfg.limits():
@@ -108,7 +111,7 @@ func (n *Node) checkCapacity() driver.Finding {
 	nearlyFull := func(used, limit int) bool { return used >= limit-limit/10 }
 	switch {
 	case s.Paused > 0:
-		f.Detail = fmt.Sprintf("grants are paused for another %v after a restore", s.Paused.Round(time.Second))
+		f.Detail = fmt.Sprintf("grants are paused for another %v, while an earlier cluster's leases run out", s.Paused.Round(time.Second))
 		f.Severity, f.Fix = driver.SeverityCritical, "wait until the leases of the old cluster have run out"
 	case nearlyFull(s.Locks, n.cfg.MaxLocks) || nearlyFull(s.Waiters, n.cfg.MaxWaiters):
 		f.Severity, f.Fix = driver.SeverityWarning, "raise the limits on all nodes, or find the client that uses them up"

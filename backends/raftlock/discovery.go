@@ -166,7 +166,7 @@ func (n *Node) watchPeers() {
 		if n.ctx.Err() != nil {
 			return
 		}
-		verdict := cmp.Or(n.detectCopy(responses), n.detectSplit(responses))
+		verdict := cmp.Or(n.detectCopy(responses), n.detectExclusion(n.ctx, responses), n.detectSplit(responses))
 		n.setRefusal(verdict)
 		pause := n.cfg.controlTimeout()
 		if verdict != nil && !verdict.conflict {

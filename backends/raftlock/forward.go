@@ -99,7 +99,9 @@ func (n *Node) unavailable(ctx context.Context) error {
 		if _, ok := n.member(n.self.ID); !ok {
 			reason = "is not a member of a cluster"
 		}
-		if joinErr, _ := n.joinErr.load(); joinErr != nil {
+		if r := n.exclusion(); r != nil {
+			reason = "cannot serve: " + r.cause + ". " + r.fix
+		} else if joinErr, _ := n.joinErr.load(); joinErr != nil {
 			reason += ": " + joinErr.Error()
 		} else if r := n.currentRefusal(); r != nil && r.conflict {
 			reason += ": " + r.cause

@@ -183,8 +183,12 @@ func (n *Node) remove(ctx context.Context, ref string) error {
 	}
 	remaining := n.probeAll(ctx, n.votersExcept(m.ID))
 	if reachable, voters := countVoters(remaining); reachable <= voters/2 {
-		return fmt.Errorf("%w: removing %s would leave %d reachable voters of %d, which is no majority",
-			driver.ErrInvalid, m.Name, reachable, voters)
+		advice := ""
+		if reachable < voters {
+			advice = "; start or remove the unreachable members first"
+		}
+		return fmt.Errorf("%w: removing %s would leave %d reachable voters of %d, which is no majority%s",
+			driver.ErrInvalid, m.Name, reachable, voters, advice)
 	}
 	if m.ID != n.self.ID {
 		if len(remaining) == 1 { // this node must not wait for the removed ones; see awaitPeers

@@ -185,6 +185,7 @@ func (n *Node) run() {
 		tasks.Go(task)
 	}
 	tasks.Go(n.watchPeers)
+	tasks.Go(n.surveyWithoutLeader)
 	tasks.Go(n.closeUntrusted)
 	tasks.Wait()
 	n.port.Close()

@@ -24,6 +24,7 @@ type refusal struct {
 	conflict   bool   // other holders may exist, so renewals are refused too
 	whileAlone bool   // it ends when the cluster gets a second voter
 	mayGrow    bool   // the cluster admits new members
+	excluded   bool   // the node can never have a leader again
 }
 
 // errChecking is the refusal of a node that has just started. Calls wait for its end.

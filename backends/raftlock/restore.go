@@ -87,6 +87,10 @@ func (b Backup) checkApplied(c storage.Cluster) error {
 	if c.ID == "" || own || covered && c.GrantDelay >= b.GrantDelay {
 		return nil
 	}
+	if b.Source.LastToken == 0 { // no backup was read
+		return &ConfigError{Field: "Restore", Problem: "cannot be applied: cluster " + c.ID + " was created without this token floor " +
+			"or grant delay; they apply only to a new cluster, so remove them, or start all nodes on empty directories"}
+	}
 	return &ConfigError{Field: "Restore", Problem: "cannot be applied: cluster " + c.ID + " was created without this backup; " +
 		"start all nodes on empty directories, or start without the backup and restore into the running cluster"}
 }

@@ -206,7 +206,8 @@ func (n *Node) checkPeerList(ctx context.Context) (findings []driver.Finding) {
 	for _, p := range n.probeAll(ctx, atAddresses(n.cfg.Peers)) {
 		if n.isForeign(p.info) {
 			findings = append(findings, driver.Finding{
-				Check: "membership", Server: n.self.Name, Severity: driver.SeverityWarning, Detail: n.describeForeign(p), Fix: mergeAdvice,
+				Check: "membership", Server: n.self.Name, Severity: driver.SeverityWarning, Detail: n.describeForeign(p),
+				Fix: n.adviceOnForeign(p.info),
 			})
 		}
 	}

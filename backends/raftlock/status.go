@@ -108,10 +108,10 @@ func (n *Node) Ready(ctx context.Context) error {
 		return r
 	}
 	if err := n.catchUp(ctx); err != nil {
-		return err
+		return n.unready(err)
 	}
 	if self, _ := n.member(n.self.ID); !self.voter {
-		return fmt.Errorf("raftlock: node %s is not a voting member", n.self.Name)
+		return n.unready(fmt.Errorf("raftlock: node %s is not a voting member", n.self.Name))
 	}
 	return nil
 }

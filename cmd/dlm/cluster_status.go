@@ -69,7 +69,7 @@ func statusProblem(s *dlmv1.StatusResponse) string {
 	case s.LeaderId != "":
 		return printable(s.Problem)
 	case s.Problem != "":
-		return "the cluster has no leader, and " + printable(s.Problem)
+		return "no leader is known, and " + printable(s.Problem)
 	}
 	return "the cluster has no leader"
 }
@@ -95,7 +95,7 @@ func clusterToJSON(s *dlmv1.StatusResponse) clusterJSON {
 func writeClusterTable(w io.Writer, s *dlmv1.StatusResponse) error {
 	fmt.Fprintf(w, "cluster %s: term %d, %d held, %d waiting\n", quote(s.ClusterId), s.Term, s.Locks, s.Waiters)
 	if paused := s.GrantsPaused.AsDuration(); paused > 0 {
-		fmt.Fprintf(w, "grants are paused for %v after a restore\n", round(paused))
+		fmt.Fprintf(w, "grants are paused for %v, while an earlier cluster's leases run out\n", round(paused))
 	}
 	t := newTable(w, "NAME", "ID", "PEER ADDRESS", "ROLE", "LAG", "STATE")
 	for _, m := range s.Members {

@@ -8,8 +8,10 @@ import (
 
 func TestSnapshotsAreOrderedByProgress(t *testing.T) {
 	rising := []raftlock.BackupSource{
-		{Stale: true, LastToken: 1, LongestLease: 9}, {Stale: true, LastToken: 2, LongestLease: 1},
-		{Stale: true, LastToken: 2, LongestLease: 2}, {LastToken: 1},
+		{Stale: true, LastToken: 1, LongestLease: 9},
+		{Stale: true, LastToken: 2, LongestLease: 1},
+		{Stale: true, LastToken: 2, LongestLease: 2},
+		{LastToken: 1},
 	}
 	for i, a := range rising {
 		for j, b := range rising {

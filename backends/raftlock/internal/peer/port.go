@@ -129,7 +129,9 @@ func (p *Port) Dial(ctx context.Context, addr string, hello Hello) (net.Conn, er
 	hello.From = p.cfg.ID
 	err = sendHello(c, hello)
 	if !stop() {
-		err = ctx.Err()
+		if err = ctx.Err(); errors.Is(err, context.DeadlineExceeded) {
+			err = fmt.Errorf("%w (is the node responsive, and is this its peer port, not a client port?)", err)
+		}
 	}
 	if err != nil {
 		c.Close()

@@ -17,7 +17,7 @@ var (
 	// ErrCapacity refuses a request that would exceed the [Limits].
 	ErrCapacity = fmt.Errorf("%w: the cluster is at capacity", driver.ErrNotApplied)
 	// ErrRestoring refuses a request while grants are paused.
-	ErrRestoring = fmt.Errorf("%w: grants are paused after a restore", driver.ErrNotApplied)
+	ErrRestoring = fmt.Errorf("%w: grants are paused while an earlier cluster's leases run out", driver.ErrNotApplied)
 	// ErrStaleTerm rejects an entry that was stamped in another term than the
 	// one it was logged in. Its time could end leases early.
 	ErrStaleTerm = errors.New("entry was stamped in an earlier term")
