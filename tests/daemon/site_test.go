@@ -37,7 +37,7 @@ type unitRequest struct {
 func newSite(t *testing.T, page string) *site {
 	s := &site{t: t, work: t.TempDir(), machines: t.TempDir(), units: make(chan unitRequest), nodes: map[string]*process{}}
 	var script strings.Builder
-	for _, addr := range strings.Fields("10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.4 10.0.1.1 10.0.1.2 10.0.1.3") {
+	for addr := range strings.FieldsSeq("10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.4 10.0.1.1 10.0.1.2 10.0.1.3") {
 		port := servers.PortRange(t, 2)
 		fmt.Fprintf(&script, "s/=%[1]s$/=127.0.0.1:%[2]d:%[3]d/\ns#(://|,)%[1]s(:7420)?#\\1127.0.0.1:%[2]d#\n", regexp.QuoteMeta(addr), port, port+1)
 	}
