@@ -49,6 +49,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no Raft leader"
 
+      - alert: DLMRefusingGrants
+        expr: dlm_raft_refusing == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} refuses to grant locks"
+
       # The node sets the renewal time by the certificate's lifetime, so short-lived ones do not always fire.
       - alert: DLMCertificateExpiring
         expr: dlm_server_certificate_renewal_timestamp_seconds <= time()

@@ -113,7 +113,8 @@ type service struct {
 
 // startService appends settings to the packaged configuration.
 func startService(t *testing.T, settings string) *service {
-	dir, err := os.MkdirTemp("", "dlm-") // short enough for a socket
+	//lint:ignore usetesting the path must be short enough for a socket
+	dir, err := os.MkdirTemp("", "dlm-")
 	must(t, err)
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	socket, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: dir + "/notify"})

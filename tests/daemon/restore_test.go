@@ -37,8 +37,11 @@ func TestCounterAheadOfTheClockNeedsAFloor(t *testing.T) {
 	run("cluster", "restore", file).wait(64, refusal)
 	run("cluster", "restore", file, "--token-floor=4000000000000000").wait(64, refusal)
 	spawn(t, nil, dlmPath, "serve", "--listen=127.0.0.1:0", "--restore", file).wait(78, refusal)
-	res, err := http.Post("http://"+fresh.addr+"/dlm.v1.ClusterService/Restore", "application/json",
+	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+fresh.addr+"/dlm.v1.ClusterService/Restore",
 		strings.NewReader(`{"token_floor":4000000000000000,"grant_delay":"0s","source":{"last_token":4000000000000000}}`))
+	must(t, err)
+	req.Header.Set("Content-Type", "application/json")
+	res, err := http.DefaultClient.Do(req)
 	must(t, err)
 	if must(t, res.Body.Close()); res.StatusCode != http.StatusBadRequest {
 		t.Errorf("the API responded with %s", res.Status)

@@ -203,7 +203,9 @@ func TestUnreadListsCostNoLock(t *testing.T) {
 	daemontest.AwaitWaiters(t, b, "k", 1)
 	requestEach(t, n, 50, strings.Repeat("r", 60), driver.Request{Key: "listed", TTL: time.Hour, Limit: 1, Mode: driver.Shared})
 
-	leaveUnread(t, n, true, 1100, dlmv1connect.LockServiceListProcedure, "{}")
+	for _, calls := range []int{1100, 10} { // the rest take slots that were in brief use at first
+		leaveUnread(t, n, true, calls, dlmv1connect.LockServiceListProcedure, "{}")
+	}
 	renewal := []driver.Renewal{{Lease: lease}}
 	b.Extend(t.Context(), renewal) // a manager would retry until the responses time out
 	must(t, errors.Join(renewal[0].Err, b.Release(t.Context(), lease)))

@@ -156,6 +156,7 @@ func newCall(ctx context.Context, method, body string) *http.Request {
 func (o *offline) jam(calls int, method, body string) {
 	for range calls {
 		c := &stuckCaller{ResponseRecorder: httptest.NewRecorder(), node: o}
+		//lint:ignore fatcontext each caller has its own
 		c.ctx, c.abort = context.WithCancel(o.t.Context())
 		c.timeout = time.AfterFunc(time.Hour, c.abort)
 		req := newCall(c.ctx, method, body)
@@ -164,6 +165,7 @@ func (o *offline) jam(calls int, method, body string) {
 		}
 		o.stuck.Go(func() {
 			defer func() {
+				//lint:ignore errorlint package http compares the panic's value too
 				if p := recover(); p != nil && p != http.ErrAbortHandler {
 					panic(p)
 				}

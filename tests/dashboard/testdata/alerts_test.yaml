@@ -72,6 +72,17 @@ tests:
             exp_annotations: {summary: bad has no Raft leader}
       - {alertname: DLMNoLeader, eval_time: 3m}
 
+  - interval: 1m
+    input_series:
+      - {series: 'dlm_raft_refusing{instance="bad"}', values: 0 1 1}
+      - {series: 'dlm_raft_refusing{instance="starting"}', values: 0 0 1}
+    alert_rule_test:
+      - alertname: DLMRefusingGrants
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {instance: bad, severity: critical}
+            exp_annotations: {summary: bad refuses to grant locks}
+
   # The certificate of "renewed" lasts 12 minutes, and is replaced every 8.
   - interval: 1m
     input_series:
