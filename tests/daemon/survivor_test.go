@@ -30,3 +30,12 @@ func TestSnapshotFindsTheSurvivor(t *testing.T) {
 	wantText(t, hosts[0].get("/readyz"), "not ready", "the node")
 	wantText(t, hosts[2].get("/readyz"), "has no leader")
 }
+
+func TestRemovedMemberSaysSo(t *testing.T) {
+	t.Parallel()
+	hosts := newHosts(t, 3)
+	startHosts(hosts)
+	hosts[2].stop()
+	hosts[0].ready().cli("cluster", "remove", "n3").wait(0)
+	hosts[2].start(peersFlag(hosts...)).wantRefusal("was removed from the cluster", "empty data directory")
+}
