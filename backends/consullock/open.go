@@ -31,7 +31,7 @@ func Open(cfg *Config, opts *Options) (*Backend, error) {
 		},
 	})
 	if err != nil {
-		return nil, pkg.Invalidf("%v", err)
+		return nil, pkg.Invalidf("%v", withoutToken(err))
 	}
 	b, err := New(client, opts)
 	if err != nil {

@@ -4,12 +4,15 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"net"
 	"os"
+	"strings"
 	"sync/atomic"
 
 	"github.com/hashicorp/consul/api"
 
+	"github.com/go-dlm/dlm/internal/setting"
 	"github.com/go-dlm/dlm/internal/storeurl"
 )
 
@@ -36,6 +39,16 @@ func tokenSource(cfg *Config) func() string {
 	}
 	token() // resolves a relative path before the process can change its directory
 	return token
+}
+
+// withoutToken replaces the client's error for a missing token file, which quotes the
+// variable even if it holds the token itself.
+func withoutToken(err error) error {
+	path := os.Getenv(api.HTTPTokenFileEnvName)
+	if _, missing := os.Stat(path); path != "" && missing != nil && strings.Contains(err.Error(), path) {
+		return fmt.Errorf("token file in %s: %w", api.HTTPTokenFileEnvName, setting.HideSecret(missing))
+	}
+	return err
 }
 
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)

@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/internal/setting"
 	"github.com/go-dlm/dlm/internal/storeurl"
 )
 
@@ -118,7 +119,7 @@ func parsePoolConfig(text string) (*pgxpool.Config, error) {
 // redacted only on a best-effort basis.
 func withoutConnString(err error) error {
 	if file, ok := errors.AsType[*fs.PathError](err); ok {
-		return fmt.Errorf("%w: %w", dlmurl.ErrFile, file)
+		return fmt.Errorf("%w: %w", dlmurl.ErrFile, setting.HideSecret(file))
 	}
 	if parse, ok := errors.AsType[*pgconn.ParseConfigError](err); ok {
 		parse.ConnString = ""

@@ -161,6 +161,9 @@ func handshakeError(err error, config *tls.Config) error {
 		return apiconv.DecodeError(detail)
 	}
 	if foreign, ok := errors.AsType[*foreignResponseError](err); ok {
+		if config == nil && foreign.status == http.StatusBadRequest { // how servers respond to plain text on a TLS port
+			return &driver.UnreachableError{Err: fmt.Errorf("%w; if the port uses TLS, write dlms://", foreign)}
+		}
 		return &driver.UnreachableError{Err: foreign}
 	}
 	hint := "check the port, the server's max-connections, and whether it needs TLS (dlms://)"

@@ -48,7 +48,7 @@ func (a *app) backendURL() (text, source string, err error) {
 		return text, "DLM_BACKEND", nil
 	}
 	if path, set := a.LookupEnv("DLM_BACKEND_FILE"); set {
-		if path, err = setting.Path(path, a.LookupEnv); err == nil {
+		if path, err = setting.SecretPath(path, a.LookupEnv); err == nil {
 			text, err = storeurl.ReadSecret(path)
 		}
 		if err != nil {

@@ -27,7 +27,9 @@ func (c *clusterCLI) snapshot() *cobra.Command {
 		Long: `Save a backup from a running node, or from the data directory of a stopped one.
 
 A backup from a stopped node, or from one without a quorum, is marked as possibly
-stale. It restores like any other. Without a quorum, all nodes in --backend are
+stale. It restores like any other.
+
+An earlier backup in FILE is replaced. Any other file that is not empty is refused. Without a quorum, all nodes in --backend are
 asked, and the most advanced state is saved.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/go-dlm/dlm/internal/daemon/clusterdir"
+	"github.com/go-dlm/dlm/internal/setting/settingflag"
 )
 
 // fileCommands change the files of a cluster, and contact no node.
@@ -85,6 +86,12 @@ func (c *clusterCLI) changeFiles(
 		if s.Backup != "" {
 			s.comment("The previous files are in %s.", s.Backup)
 		}
+		if !s.CAExpiry.IsZero() {
+			s.comment("The new CA expires at %s.", s.CAExpiry.Format(time.RFC3339))
+		}
+		if !s.Expiry.IsZero() {
+			s.comment("The new certificates expire at %s.", s.Expiry.Format(time.RFC3339))
+		}
 		next(s)
 		_, err = io.WriteString(c.Out, strings.Join(s.lines, "\n")+"\n")
 		return output(err)
@@ -94,12 +101,14 @@ func (c *clusterCLI) changeFiles(
 // lifetimeFlags defines --valid-for and, if asked, --ca-valid-for.
 func lifetimeFlags(cmd *cobra.Command, withCA bool) *clusterdir.Lifetimes {
 	l := &clusterdir.Lifetimes{CA: clusterdir.DefaultCALifetime}
-	durationVar(cmd.Flags(), &l.Node, "valid-for", "", clusterdir.DefaultNodeLifetime, "lifetime of the nodes' certificates")
+	// Unlike a TTL, a lifetime needs a unit: a bare 365 is not meant as seconds.
+	cmd.Flags().DurationVar(&l.Node, "valid-for", clusterdir.DefaultNodeLifetime, "lifetime of the nodes' certificates")
 	cmd.Flag("valid-for").DefValue = "365d"
 	if withCA {
-		durationVar(cmd.Flags(), &l.CA, "ca-valid-for", "", l.CA, "lifetime of the CA")
+		cmd.Flags().DurationVar(&l.CA, "ca-valid-for", l.CA, "lifetime of the CA")
 		cmd.Flag("ca-valid-for").DefValue = "3650d"
 	}
+	cmd.Flags().VisitAll(settingflag.AcceptDays)
 	cmd.PreRunE = func(*cobra.Command, []string) error {
 		if min(l.Node, l.CA) < time.Second {
 			return usageError("the lifetime of a certificate must be at least 1s")

@@ -56,11 +56,15 @@ func (s waitState) describe(elapsed time.Duration) string {
 // reports only when the acquisition ends.
 type acquireTrace struct {
 	driver.Backend
+	// refused is called the first time that the store refuses a request that has waited.
+	refused func(error)
 
 	mu      sync.Mutex
 	owner   string
 	state   waitState
 	lastErr error
+
+	waited, wasRefused bool
 }
 
 func (t *acquireTrace) Unwrap() driver.Backend { return t.Backend }
@@ -74,7 +78,12 @@ func (t *acquireTrace) Acquire(ctx context.Context, req driver.Request) (driver.
 	defer t.mu.Unlock()
 	if held, ok := errors.AsType[*driver.HeldError](err); ok {
 		t.state = waitState{holders: strings.Fields(held.Holder), position: held.Position, reason: held.Reason}
+		t.waited = true
 		return lease, err
+	}
+	if t.waited && !t.wasRefused && errors.As(err, new(*driver.RefusedError)) {
+		t.wasRefused = true
+		t.refused(err)
 	}
 	informative := ctx.Err() == nil && !isTimeout(err)
 	if informative {

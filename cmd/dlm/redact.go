@@ -12,6 +12,8 @@ import (
 
 var passwordKeyword = regexp.MustCompile(`(^|\s)(ssl)?password\s*=`)
 
+var privateKey = regexp.MustCompile(`(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----(.*?-----END [A-Z ]*-----|.*)`)
+
 // urlSecret does not match a user name alone.
 var urlSecret = regexp.MustCompile(`(?s)://.*(:.*@|password=|token=)`)
 
@@ -28,6 +30,9 @@ func redactKey(key string) string {
 // URL in the wrong position is echoed as a key, a command or a flag value.
 func (a *app) redact(text string) string {
 	for _, arg := range a.args {
+		if privateKey.MatchString(arg) {
+			text = privateKey.ReplaceAllString(text, "(a private key)")
+		}
 		if strings.HasPrefix(arg, "-") {
 			_, arg, _ = strings.Cut(arg, "=")
 		}

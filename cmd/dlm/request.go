@@ -53,6 +53,9 @@ func (a *app) newRequest(opts *lockOptions, key string) (*request, error) {
 		messenger: newMessenger(a, opts.quiet), opts: opts, store: store, key: key, name: opts.describe(key),
 		enclosing: strings.Fields(held), began: time.Now(), signals: make(chan os.Signal, 32), queued: make(chan struct{}, 1),
 	}
+	r.trace.refused = func(err error) {
+		r.notice("warning: the store refuses this client's credentials or request; still waiting for %s: %s", r.name, plainError(err))
+	}
 	a.sys().Notify(r.signals, append(slices.Clone(endings), syscall.SIGUSR1, syscall.SIGUSR2)...)
 	// Writing to a closed pipe must not kill dlm while it holds the lock.
 	a.sys().Notify(make(chan os.Signal, 1), syscall.SIGPIPE)

@@ -16,6 +16,9 @@ func withoutBOM(data []byte) []byte { return bytes.TrimPrefix(data, []byte("\ufe
 // ParseKeyPair parses a PEM certificate chain and its private key.
 func ParseKeyPair(cert, key []byte) (*tls.Certificate, error) {
 	pair, err := tls.X509KeyPair(withoutBOM(cert), withoutBOM(key))
+	if err != nil && (bytes.Contains(key, []byte("BEGIN ENCRYPTED PRIVATE KEY")) || bytes.Contains(key, []byte("Proc-Type: 4,ENCRYPTED"))) {
+		err = errors.New("the private key is encrypted; decrypt it, as with openssl pkey -in KEY -out NEW-KEY")
+	}
 	return &pair, err
 }
 

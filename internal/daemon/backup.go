@@ -90,6 +90,9 @@ func saveBackup(path string, write func(io.Writer) error) (backup raftlock.Backu
 	if info, err := os.Lstat(path); err == nil && !info.Mode().IsRegular() {
 		return backup, &fs.PathError{Op: "write", Path: path, Err: errors.New("not a regular file")}
 	}
+	if err := checkReplaceable(path); err != nil {
+		return backup, err
+	}
 	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*.part")
 	if err != nil {
 		return backup, err

@@ -133,12 +133,26 @@ func (c *Config) defineLimitFlags(f *pflag.FlagSet) {
 func (c *Config) Load(env dlmurl.Env) error {
 	errs := c.applyEnv(env)
 	errs = append(errs, c.applyFileWithPaths(env)...)
+	if misplaced := c.checkPaths(); len(misplaced) > 0 { // any further check could quote them
+		return errors.Join(append(errs, misplaced...)...)
+	}
 	errs = append(errs, settingflag.ExpandPaths(c.Flags, env, "config", "data-dir")...)
 	errs = slices.Concat(errs, c.checkEmptyEnv(env), c.checkRanges(), c.checkLogging(), c.checkListen(), c.loadCredentials())
 	if c.Flags.Changed("store") {
 		return errors.Join(append(errs, c.loadStore(env)...)...)
 	}
 	return errors.Join(append(errs, c.loadRaft(env)...)...)
+}
+
+// checkPaths finds PEM text in place of a path. applyFile has checked config.
+func (c *Config) checkPaths() (errs []error) {
+	c.Flags.VisitAll(func(flag *pflag.Flag) {
+		placeholder, _ := pflag.UnquoteUsage(flag)
+		if err := setting.CheckPath(flag.Value.String()); err != nil && settingflag.IsPath(placeholder) && flag.Name != "config" {
+			errs = append(errs, fmt.Errorf("%s: %w", flag.Name, err))
+		}
+	})
+	return errs
 }
 
 func envName(flag *pflag.Flag) string {
@@ -181,7 +195,7 @@ func (c *Config) applyFile(env dlmurl.Env) []error {
 	c.file = path
 	data, err := os.ReadFile(c.file)
 	if err != nil {
-		return []error{fmt.Errorf("config: %w", err)}
+		return []error{fmt.Errorf("config: %w", setting.HideSecret(err))}
 	}
 	return yamlflags.InFile(c.file, c.applyYAML(data))
 }

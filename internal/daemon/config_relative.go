@@ -41,7 +41,7 @@ func (c *Config) applyFileWithPaths(env dlmurl.Env) []error {
 			continue
 		}
 		if flag.Name == "data-dir" {
-			base, c.dataBesideConfig = dataBase(dir, path, env), filepath.Join(dir, path)
+			base, c.dataBesideConfig = dataBase(dir, packagedConfigDir, path, env), filepath.Join(dir, path)
 		}
 		errs = append(errs, flag.Value.Set(filepath.Join(base, path)))
 	}
@@ -51,12 +51,12 @@ func (c *Config) applyFileWithPaths(env dlmurl.Env) []error {
 // dataBase returns where a relative data-dir starts. A service cannot write beside its
 // settings, and must find the same data when it is started by hand. Data that is
 // already beside the settings is never left behind.
-func dataBase(configDir, dataDir string, env dlmurl.Env) string {
+func dataBase(configDir, packagedDir, dataDir string, env dlmurl.Env) string {
 	switch state, _ := env("STATE_DIRECTORY"); {
 	case holdsNode(filepath.Join(configDir, dataDir)):
 	case filepath.IsAbs(state):
 		return state
-	case sameFile(configDir, packagedConfigDir):
+	case sameFile(configDir, packagedDir):
 		return filepath.Dir(packagedDataDir)
 	}
 	return configDir

@@ -154,6 +154,11 @@ func (w *credentialWatcher) logWarnings() {
 			w.log.Error("a certificate is not valid", "setting", f.Check, "detail", f.Detail, "fix", f.Fix)
 		}
 	}
+	for _, warning := range w.settingWarnings() {
+		if isNew(warning, "logged") {
+			w.log.Warn("check the settings", "detail", warning)
+		}
+	}
 	for _, warning := range w.auth.Warnings() {
 		if isNew(warning, "logged") {
 			w.log.Warn("check the clients file", "detail", warning)

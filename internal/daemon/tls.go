@@ -51,7 +51,20 @@ func (c *Config) loadAPITLS() error {
 	return err
 }
 
-// applyServerPair does not refuse an expired intermediate: clients may have another path.
+// checkForClients finds why clients that verify a server's chain would refuse it.
+func checkForClients(chain []*x509.Certificate) error {
+	return cmp.Or(certs.CheckDates(chain...), checkHostNames(chain[0]))
+}
+
+func checkHostNames(cert *x509.Certificate) error {
+	if len(cert.DNSNames)+len(cert.IPAddresses) == 0 {
+		return fmt.Errorf("%s has no host among its subject alternative names, so clients cannot verify it", certs.Describe(cert))
+	}
+	return nil
+}
+
+// applyServerPair refuses a chain that fails checkForClients only in place of one that
+// passes. Some clients have another path than an expired intermediate, or check no name.
 func (c *Config) applyServerPair(contents [][]byte) error {
 	pair, err := certs.ParseKeyPair(contents[0], contents[1])
 	if err != nil {
@@ -60,6 +73,11 @@ func (c *Config) applyServerPair(contents [][]byte) error {
 	chain, err := certs.Chain(pair)
 	if err = cmp.Or(err, certs.CheckDates(pair.Leaf), certs.CheckUsage(pair.Leaf, x509.ExtKeyUsageServerAuth)); err != nil {
 		return fmt.Errorf("%s: %w", c.tlsCert, err)
+	}
+	if previous := c.credentials.inUse()["tls-cert"]; previous != nil && checkForClients(previous) == nil {
+		if err := checkForClients(chain); err != nil {
+			return fmt.Errorf("%s: %w", c.tlsCert, err)
+		}
 	}
 	c.tls.pair.Store(pair)
 	c.credentials.use("tls-cert", chain)

@@ -12,6 +12,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/go-dlm/dlm/internal/setting"
 )
 
 // Interval is the time between two calls of [Files.Poll].
@@ -61,7 +63,7 @@ func Load(spec Spec) (*Files, error) {
 	for _, path := range spec.Paths {
 		content, err := os.ReadFile(path)
 		if err != nil {
-			return nil, err
+			return nil, setting.HideSecret(err)
 		}
 		f.applied.contents, f.piped = append(f.applied.contents, content), append(f.piped, isSpecial(path))
 	}

@@ -26,7 +26,7 @@ func Path(path string, env Env) (string, error) {
 	if filepath.IsAbs(path) {
 		literal = expandable.FindString(path) // so that new files can go into /mnt/$share
 	}
-	if _, err := os.Lstat(literal); err == nil {
+	if _, err := os.Lstat(literal); err == nil && CheckPath(path) == nil {
 		return path, nil
 	}
 	return Expand(path, env)
@@ -37,7 +37,7 @@ func NeedsExpansion(path string) bool { return expandable.MatchString(path) }
 
 // Expand replaces a leading ~ or ~USER, and each $NAME and ${NAME}. Unlike a shell, it
 // fails for an unknown user and an unset or empty variable, which would select
-// another file.
+// another file. It also applies [CheckPath].
 func Expand(path string, env Env) (string, error) {
 	var home string
 	var err error
@@ -55,6 +55,9 @@ func Expand(path string, env Env) (string, error) {
 		}
 		return value
 	})
+	if err := cmp.Or(CheckPath(path), CheckPath(rest)); err != nil {
+		return "", err
+	}
 	if err != nil {
 		return "", fmt.Errorf("cannot expand %q: %w; write an absolute path", path, err)
 	}

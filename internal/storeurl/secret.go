@@ -8,6 +8,7 @@ import (
 	"unicode/utf16"
 
 	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/internal/setting"
 )
 
 // Username returns the user from the URL, or else from an environment variable.
@@ -58,7 +59,11 @@ func (u *URL) SecretParamSource(param string, variables ...string) func() string
 }
 
 func (u *URL) secretFile(source, path string) func() string {
-	secret, err := SecretFile(u.ExpandPath(source, path))
+	path, err := setting.SecretPath(path, u.env)
+	if err != nil {
+		u.failFile(source, err)
+	}
+	secret, err := SecretFile(path)
 	if err != nil {
 		u.failFile(source, err)
 	}
@@ -83,7 +88,7 @@ const maxSecretFile = 64 << 10
 func ReadSecret(path string) (string, error) {
 	data, err := readFile(path, maxSecretFile+1)
 	if err != nil {
-		return "", err
+		return "", setting.HideSecret(err)
 	}
 	secret := strings.TrimSpace(strings.TrimPrefix(decodeText(data), "\ufeff"))
 	switch {

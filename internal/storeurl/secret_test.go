@@ -32,7 +32,8 @@ func TestSecret(t *testing.T) {
 		"x://h P_FILE=empty":                   "error: is empty",
 		"x://h P_FILE=two":                     "error: several lines",
 		"x://h P_FILE=huge":                    "error: larger than",
-		"x://h P_FILE=missing":                 "error: P_FILE: open missing",
+		"x://h P_FILE=missing":                 "error: P_FILE: no such file; a path is needed",
+		"x://h P_FILE=./missing":               "error: P_FILE: open ./missing",
 		"x://:a@h?password=b":                  "error: given twice",
 		"x://h?password=a&password_file=plain": "error: cannot be combined",
 	}, func(u *storeurl.URL) string { return u.SecretSource("password", "P")() })

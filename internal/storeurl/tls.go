@@ -9,6 +9,9 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+
+	"github.com/go-dlm/dlm/internal/certs"
+	"github.com/go-dlm/dlm/internal/setting"
 )
 
 // TLSEnv names the environment variables that stand in for absent TLS
@@ -98,9 +101,10 @@ func loadKeyPair(certPath, keyPath string) (tls.Certificate, error) {
 	}
 	key, err := readFile(keyPath, math.MaxInt64)
 	if err != nil {
-		return tls.Certificate{}, err
+		return tls.Certificate{}, setting.HideSecret(err)
 	}
-	return tls.X509KeyPair(cert, key)
+	pair, err := certs.ParseKeyPair(cert, key)
+	return *pair, err
 }
 
 // loadCAs reads a PEM file, or all PEM files in a directory.

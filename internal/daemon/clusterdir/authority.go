@@ -116,6 +116,7 @@ func (e *edit) issue(write writer, ca *keyPair, n Node, role string, template *x
 	issued, err := sign(ca, template)
 	if err == nil {
 		issued.write(write, filepath.Join(n.Name, role))
+		e.expiry = issued.cert.NotAfter
 	}
 	return err
 }

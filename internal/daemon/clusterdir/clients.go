@@ -3,8 +3,10 @@ package clusterdir
 import (
 	"crypto/rand"
 	"encoding/hex"
+	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/go-dlm/dlm/internal/daemon/access"
 )
@@ -22,6 +24,11 @@ func (d Dir) AddClient(c Client) (Result, error) {
 	return d.update(func(e *edit) error {
 		if err := access.CheckEntry(c.Name, c.Prefixes, c.Permissions); err != nil {
 			return invalidError{err}
+		}
+		for _, prefix := range c.Prefixes {
+			if strings.Contains(prefix, ",") {
+				e.warnings = append(e.warnings, fmt.Sprintf("%q is one prefix, with a comma in it; for several, repeat --prefix", prefix))
+			}
 		}
 		added := entry{c.Name, e.newClient(c)}
 		for _, n := range e.Nodes {
@@ -77,8 +84,11 @@ func (e *edit) newClient(c Client) string {
 	return scalar(c.Name) + ":\n" + indent(settings.text(), "  ")
 }
 
-// hasClient fails if the file is invalid: the node would ignore any change to it.
+// hasClient fails if the file is invalid or not in use: the node would ignore any change to it.
 func (e *edit) hasClient(n Node, name string) (bool, error) {
+	if err := e.checkUses(n, fileSetting{clientsSetting, clientsFile}); err != nil {
+		return false, err
+	}
 	data, err := e.read(n.Name, clientsFile)
 	if err != nil {
 		return false, err

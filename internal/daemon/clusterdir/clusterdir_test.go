@@ -119,7 +119,7 @@ func TestSecretsArePrivate(t *testing.T) {
 			switch {
 			case info.IsDir():
 				want = 0o700
-			case name == "n1/peer.key", name == "n2/peer.key": // their group keeps its access
+			case name == "n2/peer.key": // its group keeps its access
 				want = 0o640
 			case strings.Contains(content, "PRIVATE KEY"), strings.HasSuffix(name, ".token"):
 				if want = 0o600; holders[content] != "" {

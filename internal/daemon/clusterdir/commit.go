@@ -160,11 +160,11 @@ func (c *commit) mkdirAll(dir string) error {
 
 // writeFile creates a file whose mode does not depend on the umask. It takes over the
 // owner and mode of the file that it will replace, as a running node must still read
-// it, but a secret never becomes readable by all.
+// it, but a secret loses the permissions that everybody had, for its group too.
 func writeFile(path string, data []byte, like fs.FileInfo) error {
-	mode, allowed := fs.FileMode(0o644), fs.ModePerm
+	mode := fs.FileMode(0o644)
 	if isSecret(path) {
-		mode, allowed = 0o600, 0o770
+		mode = 0o600
 	}
 	_ = os.Remove(path) // left by a crash; a failure shows below
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
@@ -172,7 +172,10 @@ func writeFile(path string, data []byte, like fs.FileInfo) error {
 		return err
 	}
 	if like != nil && copyOwner(f, like) == nil {
-		mode = like.Mode() & allowed
+		mode = like.Mode().Perm()
+		if others := mode & 0o007; isSecret(path) {
+			mode &^= others | others<<3
+		}
 	}
 	_, err = f.Write(data)
 	return errors.Join(err, f.Chmod(mode), f.Sync(), f.Close())

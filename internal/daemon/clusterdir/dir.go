@@ -20,6 +20,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 )
 
 // Names in the cluster's directory, and in that of a node.
@@ -73,6 +74,8 @@ type Result struct {
 	Backup string
 	// Warnings are for the operator.
 	Warnings []string
+	// Expiry and CAExpiry are those of new node certificates and of a new CA, or zero.
+	Expiry, CAExpiry time.Time
 }
 
 // URL returns a client's store URL. It works from any directory if d is absolute.
@@ -91,6 +94,8 @@ type edit struct {
 	dir      Dir
 	changes  []change
 	warnings []string
+
+	expiry, caExpiry time.Time
 }
 
 // update runs an operation on an existing cluster.
@@ -135,7 +140,7 @@ func (d Dir) transact(operation func(*edit) error) (Result, error) {
 	if err := operation(e); err != nil {
 		return Result{}, err
 	}
-	result := Result{Cluster: e.Cluster, Warnings: slices.Compact(e.warnings)}
+	result := Result{Cluster: e.Cluster, Warnings: slices.Compact(e.warnings), Expiry: e.expiry, CAExpiry: e.caExpiry}
 	for _, c := range e.changes {
 		result.Changed = append(result.Changed, c.name)
 	}

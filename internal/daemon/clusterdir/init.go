@@ -85,6 +85,7 @@ func (e *edit) init(lifetimes Lifetimes) error {
 		return err
 	}
 	ca.write(e.create, currentCA)
+	e.caExpiry = ca.cert.NotAfter
 	bundle := certs.Encode(ca.cert)
 	e.create(bundleFile, bundle)
 	clients := clientsHeader + e.newClient(Client{Name: Admin, Permissions: access.AllPermissions()})

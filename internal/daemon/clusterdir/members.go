@@ -75,7 +75,7 @@ func (d Dir) MoveNodes(nodes []string, lifetimes Lifetimes) (Result, error) {
 		}
 		for _, n := range e.Nodes {
 			if slices.Contains(moved, n.Name) {
-				err = cmp.Or(err, e.issueServer(e.replace, ca, n, lifetimes))
+				err = cmp.Or(err, e.checkUses(n, serverSettings...), e.issueServer(e.replace, ca, n, lifetimes))
 			}
 		}
 		return err

@@ -32,7 +32,7 @@ func (e *edit) renew(ca *keyPair, names []string, lifetimes Lifetimes) error {
 		if len(names) > 0 && !slices.Contains(names, n.Name) {
 			continue
 		}
-		if err := e.issueBoth(e.replace, ca, n, lifetimes); err != nil {
+		if err := cmp.Or(e.checkUses(n, tlsSettings...), e.issueBoth(e.replace, ca, n, lifetimes)); err != nil {
 			return err
 		}
 	}
@@ -85,6 +85,7 @@ func (e *edit) trust(lifetimes Lifetimes) error {
 		return err
 	}
 	ca.write(e.create, nextCA)
+	e.caExpiry = ca.cert.NotAfter
 	return e.editBundles(func(bundle []byte) []byte {
 		return slices.Concat(bytes.TrimRight(bundle, "\r\n"), []byte("\n"), certs.Encode(ca.cert))
 	})
@@ -136,6 +137,9 @@ func without(bundle []byte, cert *x509.Certificate) []byte {
 func (e *edit) editBundles(change func([]byte) []byte) error {
 	names := []string{bundleFile}
 	for _, n := range e.Nodes {
+		if err := e.checkUses(n, tlsSettings...); err != nil {
+			return err
+		}
 		names = append(names, filepath.Join(n.Name, bundleFile))
 	}
 	for _, name := range names {
