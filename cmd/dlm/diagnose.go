@@ -109,7 +109,7 @@ func probeAddr(ctx context.Context, store *dlmurl.Store, addr string) string {
 	}
 	switch {
 	case store.TLS == nil && (err == nil || untrusted):
-		return addr + " expects TLS; add an s to the URL's scheme, as in rediss:// or etcds://"
+		return addr + " expects TLS; add an s to the URL's scheme, as in dlms://, rediss:// or etcds://"
 	case store.TLS == nil, err == nil:
 		return ""
 	case untrusted:
