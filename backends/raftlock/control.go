@@ -65,6 +65,7 @@ type nodeInfo struct {
 	Copy     bool          `json:"copy,omitempty"`    // see detectCopy
 	Remains  *remains      `json:"remains,omitempty"` // only between clusters
 	MetTTL   time.Duration `json:"met_ttl,omitempty"` // see metTTL
+	Halted   bool          `json:"halted,omitempty"`  // a conflict keeps it from granting and renewing
 
 	WriteLatency time.Duration `json:"write_latency,omitempty"`
 	Writing      bool          `json:"writing,omitempty"`    // so the latency may turn out higher
@@ -77,6 +78,7 @@ type nodeInfo struct {
 
 func (n *Node) info() nodeInfo {
 	leader, _ := n.leader()
+	refused, _ := n.refusal.load()
 	var members []endpoint
 	for _, m := range n.members() {
 		members = append(members, n.book.locate(m.endpoint))
@@ -87,6 +89,7 @@ func (n *Node) info() nodeInfo {
 		Applied: n.fsm.stats().Index, LastIndex: n.raft.LastIndex(), EntryVersion: state.EntryVersion,
 		Instance: n.instance, Uptime: time.Since(n.startedAt), Members: members, Alone: n.alone(), Copy: n.isCopy.Load(),
 		WriteLatency: n.disk.latency(), Writing: n.disk.writing(), ReadLinks: true, HasFindings: true, MetTTL: n.metTTL(),
+		Halted: refused != nil && refused.conflict,
 	}
 }
 

@@ -145,6 +145,7 @@ func (n *Node) survey(ctx context.Context) []probed {
 	responses := n.askAll(ctx, atAddresses(addrs), controlRequest{Action: actionProbe, Sender: n.introduction()})
 	n.book.update(n.self.ID, members, responses)
 	n.noteClusters(n.listedPeers(responses))
+	n.trackRivals(responses)
 	for _, p := range responses {
 		n.recordRemains(p.info)
 	}
@@ -161,12 +162,21 @@ func atAddresses(addrs []string) (targets []member) {
 
 // watchPeers surveys the peers: often while something is wrong, otherwise seldom.
 func (n *Node) watchPeers() {
+	lastConflict := n.startedAt
 	for n.cfg.Listener != nil && n.ctx.Err() == nil && !n.isCopy.Load() {
 		responses := n.survey(n.ctx)
 		if n.ctx.Err() != nil {
 			return
 		}
 		verdict := cmp.Or(n.detectCopy(responses), n.detectExclusion(n.ctx, responses), n.detectSplit(responses))
+		if verdict == nil {
+			verdict = n.awaitRivals(lastConflict)
+		} else if verdict.conflict {
+			lastConflict = time.Now()
+			if !n.info().Halted {
+				n.book.requestSurvey() // tells the peers, before an operator stops this node
+			}
+		}
 		n.setRefusal(verdict)
 		pause := n.cfg.controlTimeout()
 		if verdict != nil && !verdict.conflict {

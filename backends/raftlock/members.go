@@ -137,7 +137,7 @@ func (n *Node) makeRoom(ctx context.Context, node endpoint) error {
 	if err != nil {
 		return err
 	}
-	return n.absorbRemains(ctx)
+	return n.absorbRemains(ctx, node.Addr)
 }
 
 func (n *Node) checkCandidate(ctx context.Context, candidate nodeInfo) error {

@@ -4,14 +4,12 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
 
-	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/state"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/wire"
 )
@@ -48,10 +46,10 @@ func (n *Node) describeLeases() string {
 
 // introduction is what a node in a conflict tells the peers that it probes.
 func (n *Node) introduction() *nodeInfo {
-	if r, _ := n.refusal.load(); r == nil || !r.conflict {
+	info := n.info()
+	if !info.Halted {
 		return nil
 	}
-	info := n.info()
 	info.Remains = n.remains()
 	return &info
 }
@@ -61,7 +59,12 @@ func (n *Node) answerProbe(sender *nodeInfo) nodeInfo {
 	info := n.info()
 	if sender != nil && n.isForeign(*sender) {
 		n.recordRemains(*sender)
-		if info.Alone {
+		if info.Alone && sender.Alone {
+			_ = n.updateRivals(func(rivals map[string]rival) { // a failure halts the node
+				rivals[sender.Self.Addr] = rivals[sender.Self.Addr].observe(*sender, []probed{{info: *sender}})
+			})
+		}
+		if info.Alone || info.Halted {
 			info.Remains = n.remains()
 		}
 	}
@@ -87,12 +90,12 @@ type peerRecords struct {
 	Met map[string]time.Duration `json:"met,omitempty"`
 	// Token is the highest one that another cluster has reported.
 	Token int64 `json:"token,omitempty"`
-	// Leases has the end of the last lease of other clusters, by peer address.
-	Leases map[string]time.Time `json:"leases,omitempty"`
+	// Rivals has the clusters whose leases may outlast a conflict, by peer address.
+	Rivals map[string]rival `json:"rivals,omitempty"`
 }
 
 func (h *peerHistory) load(store raft.StableStore) error {
-	h.store, h.Met, h.Leases = store, make(map[string]time.Duration), make(map[string]time.Time)
+	h.store, h.Met, h.Rivals = store, make(map[string]time.Duration), make(map[string]rival)
 	data, err := store.Get(historyKey)
 	if err != nil && err.Error() != "not found" { // the library's convention
 		return err
@@ -123,7 +126,6 @@ func (n *Node) updateHistory(change func(*peerRecords) bool) error {
 	if !change(&h.peerRecords) {
 		return nil
 	}
-	maps.DeleteFunc(h.Leases, func(_ string, end time.Time) bool { return time.Until(end) <= 0 })
 	data, err := json.Marshal(h.peerRecords)
 	if err == nil {
 		err = h.store.Set(historyKey, data)
@@ -146,39 +148,25 @@ func (n *Node) recordRemains(from nodeInfo) {
 	if r == nil || !n.isForeign(from) {
 		return
 	}
-	alone := n.alone()
 	_ = n.updateHistory(func(h *peerRecords) bool { // a failure halts the node
-		_, hadLeases := h.Leases[from.Self.Addr]
-		changed := r.Token > h.Token || alone && (hadLeases || r.Lease > 0)
+		changed := r.Token > h.Token
 		h.Token = max(h.Token, r.Token)
-		if alone {
-			h.Leases[from.Self.Addr] = time.Now().Add(r.Lease)
-		}
 		return changed
 	})
 }
 
 // absorbRemains runs on the leader before it adds a node, which may have been in
 // another cluster. Tokens continue above those reported, and above the clock, which
-// covers clusters that nobody saw. A cluster of one has granted nothing during the
-// split, and now waits out the reported leases. A larger one never stopped granting.
-func (n *Node) absorbRemains(ctx context.Context) error {
-	var carried Backup
+// covers clusters that nobody saw. Grants pause for the leases of its rivals.
+func (n *Node) absorbRemains(ctx context.Context, addr string) error {
+	carried := Backup{GrantDelay: n.rivalLeases(addr)}
 	n.history.mu.Lock()
 	carried.TokenFloor = min(n.history.Token, state.MaxTokenFloor)
-	for _, end := range n.history.Leases {
-		carried.GrantDelay = max(carried.GrantDelay, min(time.Until(end), dlm.MaxTTL))
-	}
 	n.history.mu.Unlock()
-	if !n.alone() {
-		carried.GrantDelay = 0
-	}
 	if err := n.apply(ctx, carried.op(state.Restore)).Err; err != nil || carried.GrantDelay == 0 {
 		return err
 	}
-	n.cfg.Logger.Warn("grants are paused until the leases of a merged cluster have run out", "grant_delay", carried.GrantDelay)
-	return n.updateHistory(func(h *peerRecords) bool {
-		clear(h.Leases)
-		return true
-	})
+	n.cfg.Logger.Warn("grants are paused until the leases of a merged cluster have run out; "+
+		"if they end sooner, run `dlm cluster shorten-pause`", "grant_delay", carried.GrantDelay)
+	return n.updateRivals(func(rivals map[string]rival) { clear(rivals) })
 }

@@ -74,6 +74,7 @@ func (n *Node) prepareRestore() error {
 		return &ConfigError{Field: "Restore", Problem: problem}
 	}
 	n.origin = b.resolve(n.cfg.explicitMaxTTL)
+	n.warnOfRaisedTTL(b)
 	return nil
 }
 
@@ -109,8 +110,14 @@ func WasRestored(dir string) (bool, error) {
 
 func (n *Node) logRestore(delay time.Duration) {
 	n.cfg.Logger.Info("backup restored", "grant_delay", delay)
-	if delay < n.cfg.MaxTTL {
-		n.cfg.Logger.Warn("the grant delay is below the maximum TTL; if the old cluster granted longer leases, restore again with a longer delay",
+}
+
+// warnOfRaisedTTL doubts a delay that comes from the backup, not from the operator.
+func (n *Node) warnOfRaisedTTL(b Backup) {
+	delay := b.resolve(n.cfg.explicitMaxTTL).GrantDelay
+	if b.Source.LongestLease != 0 && b.GrantDelay == b.Source.LongestLease && delay < n.cfg.MaxTTL {
+		n.cfg.Logger.Warn("the backup's grant delay is below this node's maximum TTL; if max-ttl was raised after the backup, "+
+			"keep clients away and run `dlm cluster restore` with the higher max-ttl as --grant-delay",
 			"grant_delay", delay, "max_ttl", n.cfg.MaxTTL)
 	}
 }
@@ -144,6 +151,7 @@ func (n *Node) ApplyBackup(ctx context.Context, b Backup) (Restored, error) {
 		return Restored{}, err
 	}
 	n.logRestore(op.TTL)
+	n.warnOfRaisedTTL(b)
 	return Restored{TokenFloor: op.Token, GrantDelay: op.TTL, GrantsPaused: max(paused, op.TTL)}, nil
 }
 

@@ -30,12 +30,12 @@ func (n *Node) alone() bool {
 	return self.voter && len(n.votersExcept(n.self.ID)) == 0
 }
 
-// initialRefusal keeps a cluster of one from granting before its first survey.
+// initialRefusal holds back a cluster of one, or a node with rivals, until its first survey.
 func (n *Node) initialRefusal() *refusal {
 	if n.cfg.Listener != nil && (n.cfg.standalone() || n.alone()) {
 		return errChecking
 	}
-	return nil
+	return n.awaitRivals(n.startedAt)
 }
 
 // isForeign reports whether a node keeps locks apart from this node's cluster.
@@ -76,7 +76,7 @@ func (n *Node) detectSplit(responses []probed) *refusal {
 		if !n.isForeign(p.info) {
 			continue
 		}
-		if alone || inWorkingCluster(p.info, responses) && slices.Contains(p.info.Peers, n.self.Addr) {
+		if n.conflictsWith(p, responses) {
 			return &refusal{
 				kind: ErrSplitCluster, conflict: true, cause: "a listed peer belongs to another cluster",
 				detail: n.describeForeign(p), fix: mergeAdvice, leases: n.describeLeases(),
@@ -95,6 +95,11 @@ func (n *Node) detectSplit(responses []probed) *refusal {
 		}
 	}
 	return n.awaitPeers(peers)
+}
+
+// conflictsWith reports whether a listed peer of another cluster stops this node.
+func (n *Node) conflictsWith(p probed, responses []probed) bool {
+	return n.alone() || inWorkingCluster(p.info, responses) && slices.Contains(p.info.Peers, n.self.Addr)
 }
 
 func (n *Node) describeForeign(p probed) string {

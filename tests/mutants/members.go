@@ -32,9 +32,9 @@ var memberMutants = []mutant{
 	},
 	{
 		name: "members/merge-forgets-leases",
-		file: "backends/raftlock/merge.go",
-		old:  "time.Now().Add(r.Lease)",
-		new:  "time.Now().Add(r.Lease / 2)",
+		file: "backends/raftlock/rivals.go",
+		old:  "time.Now().Add(report.Lease)",
+		new:  "time.Now().Add(report.Lease / 2)",
 		pkg:  "./backends/raftlock", test: "^TestMergeKeepsLeasesAndTokens$/^without_waiting",
 	},
 	{
@@ -92,5 +92,33 @@ var memberMutants = []mutant{
 		old:  "own.GrantDelay < n.metTTL()",
 		new:  "own.GrantDelay < 0",
 		pkg:  "./backends/raftlock", test: "^TestJoiningNodeDoesNotRecreateItsCluster$",
+	},
+	{
+		name: "members/merge-trusts-a-granting-node",
+		file: "backends/raftlock/rivals.go",
+		old:  "granting || !p.info.Halted &&",
+		new:  "granting || p.err != nil &&",
+		pkg:  "./backends/raftlock", test: "^TestConflictOutlastsTheOtherCluster$/^the_other_still_grants$",
+	},
+	{
+		name: "members/merge-trusts-an-unseen-member",
+		file: "backends/raftlock/rivals.go",
+		old:  "report != nil && !missing",
+		new:  "report != nil && (!missing || !granting)",
+		pkg:  "./backends/raftlock", test: "^TestConflictOutlastsTheOtherCluster$/^a_member_of_the_other_is_unseen$",
+	},
+	{
+		name: "members/conflict-ends-with-the-other-cluster",
+		file: "backends/raftlock/rivals.go",
+		old:  "rivals[addr].remaining(ended) <= 0",
+		new:  "rivals[addr].remaining(ended) <= dlm.MaxTTL",
+		pkg:  "./backends/raftlock", test: "^TestConflictOutlastsTheOtherCluster$/^two_larger_clusters$",
+	},
+	{
+		name: "members/larger-cluster-merges-at-once",
+		file: "backends/raftlock/rivals.go",
+		old:  "!wasRival && !alone",
+		new:  "!wasRival || !alone",
+		pkg:  "./backends/raftlock", test: "^TestConflictOutlastsTheOtherCluster$/^two_larger_clusters$",
 	},
 }
