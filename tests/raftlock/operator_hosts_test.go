@@ -40,13 +40,14 @@ func (h *host) knows(other *host) bool {
 }
 
 func (h *host) String() string {
-	text := h.name
+	var text strings.Builder
+	text.WriteString(h.name)
 	for i, applies := range []bool{h.role == joining, !h.up, h.slow, h.misled} {
 		if applies {
-			text += []string{"/joining", "/down", "/slow", "/misled"}[i]
+			text.WriteString([]string{"/joining", "/down", "/slow", "/misled"}[i])
 		}
 	}
-	return text
+	return text.String()
 }
 
 func where(hosts []*host, keep func(*host) bool) []*host {
