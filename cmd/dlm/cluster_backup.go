@@ -151,8 +151,10 @@ All members must be running. The call is written to the audit log.`,
 			}
 			remaining := time.Duration(value)
 			return c.call(cmd, func(ctx context.Context, api clusterAPI) (string, error) {
-				res, err := api.ShortenPause(ctx, &dlmv1.ShortenPauseRequest{Remaining: durationpb.New(remaining)})
-				switch before := res.GetBefore().AsDuration(); {
+				res, err := api.Restore(ctx, &dlmv1.RestoreRequest{ShortenPauseTo: durationpb.New(remaining)})
+				switch before := res.GetPausedBefore().AsDuration(); {
+				case err != nil && strings.Contains(err.Error(), "grant_delay is missing"): // it has ignored the field
+					return "", exitWith(exitStore, "the node runs a release that cannot shorten a pause; upgrade all members first")
 				case before == 0:
 					return "grants are not paused", err
 				case before <= remaining:

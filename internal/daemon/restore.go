@@ -81,6 +81,9 @@ func RestoreRequest(b raftlock.Backup) *dlmv1.RestoreRequest {
 }
 
 func (s clusterService) Restore(ctx context.Context, req *dlmv1.RestoreRequest) (*dlmv1.RestoreResponse, error) {
+	if req.ShortenPauseTo != nil {
+		return s.shortenPause(ctx, req)
+	}
 	if req.GrantDelay == nil {
 		return nil, apiconv.Invalidf("grant_delay is missing; set it to the longest TTL that the old cluster granted")
 	}
@@ -99,10 +102,11 @@ func (s clusterService) Restore(ctx context.Context, req *dlmv1.RestoreRequest) 
 	}, err
 }
 
-func (s clusterService) ShortenPause(ctx context.Context, req *dlmv1.ShortenPauseRequest) (*dlmv1.ShortenPauseResponse, error) {
-	if req.Remaining == nil {
-		return nil, apiconv.Invalidf("remaining is missing; set it to how long the old cluster's leases can still run")
+func (s clusterService) shortenPause(ctx context.Context, req *dlmv1.RestoreRequest) (*dlmv1.RestoreResponse, error) {
+	if req.TokenFloor != 0 || req.GrantDelay != nil || req.Source != nil {
+		return nil, apiconv.Invalidf("shorten_pause_to cannot be combined with other fields")
 	}
-	before, err := s.node.ShortenPause(ctx, req.Remaining.AsDuration())
-	return &dlmv1.ShortenPauseResponse{Before: durationpb.New(before)}, err
+	remaining := req.ShortenPauseTo.AsDuration()
+	before, err := s.node.ShortenPause(ctx, remaining)
+	return &dlmv1.RestoreResponse{GrantsPaused: durationpb.New(min(before, remaining)), PausedBefore: durationpb.New(before)}, err
 }

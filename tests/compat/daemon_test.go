@@ -101,6 +101,7 @@ func TestNewEntryWaitsForAllMembers(t *testing.T) {
 		for _, leader := range nodes {
 			leader.lead()
 			admin.run(t, exitUnavailable, "upgrade", "cluster", "shorten-pause", "0")
+			nodes[0].client(newBinary).run(t, exitUnavailable, "upgrade", "cluster", "shorten-pause", "0")
 			nodes[0].client(old).run(t, 0, "grants are paused", "cluster", "status")
 		}
 		nodes[0].Terminate()

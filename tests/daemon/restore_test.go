@@ -71,7 +71,7 @@ func TestRestoreStatesAndShortensThePause(t *testing.T) {
 	run("acquire", "k").wait(0)
 	records, err := os.ReadFile(audit)
 	must(t, err)
-	wantText(t, string(records), `"action":"shorten-pause"`, `\"remaining\":\"0s\"`, `\"before\":\"86`)
+	wantText(t, string(records), `"action":"shorten-pause"`, `\"shortenPauseTo\":\"0s\"`, `\"pausedBefore\":\"86`)
 }
 
 func TestPauseFollowsMaxTTL(t *testing.T) {

@@ -3500,9 +3500,12 @@ type RestoreRequest struct {
 	// No lock is granted for this long.
 	GrantDelay *durationpb.Duration `protobuf:"bytes,2,opt,name=grant_delay,json=grantDelay,proto3" json:"grant_delay,omitempty"`
 	// The snapshot that the two values come from. Without it, both count as explicit.
-	Source        *BackupSource `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Source *BackupSource `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`
+	// If set, the call only ends the pause within this time, which must cover the old
+	// cluster's leases. No other field may be set, and all members must be running.
+	ShortenPauseTo *durationpb.Duration `protobuf:"bytes,4,opt,name=shorten_pause_to,json=shortenPauseTo,proto3" json:"shorten_pause_to,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RestoreRequest) Reset() {
@@ -3552,6 +3555,13 @@ func (x *RestoreRequest) GetGrantDelay() *durationpb.Duration {
 func (x *RestoreRequest) GetSource() *BackupSource {
 	if x != nil {
 		return x.Source
+	}
+	return nil
+}
+
+func (x *RestoreRequest) GetShortenPauseTo() *durationpb.Duration {
+	if x != nil {
+		return x.ShortenPauseTo
 	}
 	return nil
 }
@@ -3626,7 +3636,9 @@ type RestoreResponse struct {
 	// The delay that this restore asked for.
 	GrantDelay *durationpb.Duration `protobuf:"bytes,2,opt,name=grant_delay,json=grantDelay,proto3" json:"grant_delay,omitempty"`
 	// The pause in force. An earlier restore may have set a longer one.
-	GrantsPaused  *durationpb.Duration `protobuf:"bytes,3,opt,name=grants_paused,json=grantsPaused,proto3" json:"grants_paused,omitempty"`
+	GrantsPaused *durationpb.Duration `protobuf:"bytes,3,opt,name=grants_paused,json=grantsPaused,proto3" json:"grants_paused,omitempty"`
+	// With shorten_pause_to, what remained of the pause before the call.
+	PausedBefore  *durationpb.Duration `protobuf:"bytes,4,opt,name=paused_before,json=pausedBefore,proto3" json:"paused_before,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3682,92 +3694,9 @@ func (x *RestoreResponse) GetGrantsPaused() *durationpb.Duration {
 	return nil
 }
 
-type ShortenPauseRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// How long the old cluster's leases can still run.
-	Remaining     *durationpb.Duration `protobuf:"bytes,1,opt,name=remaining,proto3" json:"remaining,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ShortenPauseRequest) Reset() {
-	*x = ShortenPauseRequest{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[53]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ShortenPauseRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ShortenPauseRequest) ProtoMessage() {}
-
-func (x *ShortenPauseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[53]
+func (x *RestoreResponse) GetPausedBefore() *durationpb.Duration {
 	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ShortenPauseRequest.ProtoReflect.Descriptor instead.
-func (*ShortenPauseRequest) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{53}
-}
-
-func (x *ShortenPauseRequest) GetRemaining() *durationpb.Duration {
-	if x != nil {
-		return x.Remaining
-	}
-	return nil
-}
-
-type ShortenPauseResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// What remained of the pause before the call.
-	Before        *durationpb.Duration `protobuf:"bytes,1,opt,name=before,proto3" json:"before,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ShortenPauseResponse) Reset() {
-	*x = ShortenPauseResponse{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[54]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ShortenPauseResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ShortenPauseResponse) ProtoMessage() {}
-
-func (x *ShortenPauseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[54]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ShortenPauseResponse.ProtoReflect.Descriptor instead.
-func (*ShortenPauseResponse) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{54}
-}
-
-func (x *ShortenPauseResponse) GetBefore() *durationpb.Duration {
-	if x != nil {
-		return x.Before
+		return x.PausedBefore
 	}
 	return nil
 }
@@ -3782,7 +3711,7 @@ type Deadlock_Wait struct {
 
 func (x *Deadlock_Wait) Reset() {
 	*x = Deadlock_Wait{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[55]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3794,7 +3723,7 @@ func (x *Deadlock_Wait) String() string {
 func (*Deadlock_Wait) ProtoMessage() {}
 
 func (x *Deadlock_Wait) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[55]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4074,28 +4003,26 @@ const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\vallow_stale\x18\x01 \x01(\bR\n" +
 	"allowStale\"&\n" +
 	"\x10SnapshotResponse\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data\"\x9b\x01\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\"\xe0\x01\n" +
 	"\x0eRestoreRequest\x12\x1f\n" +
 	"\vtoken_floor\x18\x01 \x01(\x03R\n" +
 	"tokenFloor\x12:\n" +
 	"\vgrant_delay\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\n" +
 	"grantDelay\x12,\n" +
-	"\x06source\x18\x03 \x01(\v2\x14.dlm.v1.BackupSourceR\x06source\"\x9f\x01\n" +
+	"\x06source\x18\x03 \x01(\v2\x14.dlm.v1.BackupSourceR\x06source\x12C\n" +
+	"\x10shorten_pause_to\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x0eshortenPauseTo\"\x9f\x01\n" +
 	"\fBackupSource\x12\x1d\n" +
 	"\n" +
 	"last_token\x18\x01 \x01(\x03R\tlastToken\x12>\n" +
 	"\rlongest_lease\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\flongestLease\x120\n" +
-	"\x05taken\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05taken\"\xae\x01\n" +
+	"\x05taken\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05taken\"\xee\x01\n" +
 	"\x0fRestoreResponse\x12\x1f\n" +
 	"\vtoken_floor\x18\x01 \x01(\x03R\n" +
 	"tokenFloor\x12:\n" +
 	"\vgrant_delay\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\n" +
 	"grantDelay\x12>\n" +
-	"\rgrants_paused\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\fgrantsPaused\"N\n" +
-	"\x13ShortenPauseRequest\x127\n" +
-	"\tremaining\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\tremaining\"I\n" +
-	"\x14ShortenPauseResponse\x121\n" +
-	"\x06before\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x06before*A\n" +
+	"\rgrants_paused\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\fgrantsPaused\x12>\n" +
+	"\rpaused_before\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\fpausedBefore*A\n" +
 	"\x04Mode\x12\x14\n" +
 	"\x10MODE_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eMODE_EXCLUSIVE\x10\x01\x12\x0f\n" +
@@ -4126,15 +4053,14 @@ const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\x04Info\x12\x13.dlm.v1.InfoRequest\x1a\x14.dlm.v1.InfoResponse\x124\n" +
 	"\x05Batch\x12\x14.dlm.v1.BatchRequest\x1a\x15.dlm.v1.BatchResponse\x129\n" +
 	"\x06Listen\x12\x15.dlm.v1.ListenRequest\x1a\x16.dlm.v1.ListenResponse0\x01\x124\n" +
-	"\x05Check\x12\x14.dlm.v1.CheckRequest\x1a\x15.dlm.v1.CheckResponse2\xfb\x03\n" +
+	"\x05Check\x12\x14.dlm.v1.CheckRequest\x1a\x15.dlm.v1.CheckResponse2\xb0\x03\n" +
 	"\x0eClusterService\x127\n" +
 	"\x06Status\x12\x15.dlm.v1.StatusRequest\x1a\x16.dlm.v1.StatusResponse\x12@\n" +
 	"\tAddMember\x12\x18.dlm.v1.AddMemberRequest\x1a\x19.dlm.v1.AddMemberResponse\x12I\n" +
 	"\fRemoveMember\x12\x1b.dlm.v1.RemoveMemberRequest\x1a\x1c.dlm.v1.RemoveMemberResponse\x12[\n" +
 	"\x12TransferLeadership\x12!.dlm.v1.TransferLeadershipRequest\x1a\".dlm.v1.TransferLeadershipResponse\x12?\n" +
 	"\bSnapshot\x12\x17.dlm.v1.SnapshotRequest\x1a\x18.dlm.v1.SnapshotResponse0\x01\x12:\n" +
-	"\aRestore\x12\x16.dlm.v1.RestoreRequest\x1a\x17.dlm.v1.RestoreResponse\x12I\n" +
-	"\fShortenPause\x12\x1b.dlm.v1.ShortenPauseRequest\x1a\x1c.dlm.v1.ShortenPauseResponseB(Z&github.com/go-dlm/dlm/api/dlm/v1;dlmv1b\x06proto3"
+	"\aRestore\x12\x16.dlm.v1.RestoreRequest\x1a\x17.dlm.v1.RestoreResponseB(Z&github.com/go-dlm/dlm/api/dlm/v1;dlmv1b\x06proto3"
 
 var (
 	file_dlm_v1_dlm_proto_rawDescOnce sync.Once
@@ -4149,7 +4075,7 @@ func file_dlm_v1_dlm_proto_rawDescGZIP() []byte {
 }
 
 var file_dlm_v1_dlm_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_dlm_v1_dlm_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
+var file_dlm_v1_dlm_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
 var file_dlm_v1_dlm_proto_goTypes = []any{
 	(Mode)(0),                          // 0: dlm.v1.Mode
 	(Reason)(0),                        // 1: dlm.v1.Reason
@@ -4207,25 +4133,23 @@ var file_dlm_v1_dlm_proto_goTypes = []any{
 	(*RestoreRequest)(nil),             // 53: dlm.v1.RestoreRequest
 	(*BackupSource)(nil),               // 54: dlm.v1.BackupSource
 	(*RestoreResponse)(nil),            // 55: dlm.v1.RestoreResponse
-	(*ShortenPauseRequest)(nil),        // 56: dlm.v1.ShortenPauseRequest
-	(*ShortenPauseResponse)(nil),       // 57: dlm.v1.ShortenPauseResponse
-	(*Deadlock_Wait)(nil),              // 58: dlm.v1.Deadlock.Wait
-	(*durationpb.Duration)(nil),        // 59: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),      // 60: google.protobuf.Timestamp
+	(*Deadlock_Wait)(nil),              // 56: dlm.v1.Deadlock.Wait
+	(*durationpb.Duration)(nil),        // 57: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),      // 58: google.protobuf.Timestamp
 }
 var file_dlm_v1_dlm_proto_depIdxs = []int32{
-	59, // 0: dlm.v1.TryLockRequest.ttl:type_name -> google.protobuf.Duration
+	57, // 0: dlm.v1.TryLockRequest.ttl:type_name -> google.protobuf.Duration
 	0,  // 1: dlm.v1.TryLockRequest.mode:type_name -> dlm.v1.Mode
-	59, // 2: dlm.v1.TryLockResponse.ttl:type_name -> google.protobuf.Duration
-	59, // 3: dlm.v1.TryLockResponse.valid_for:type_name -> google.protobuf.Duration
-	59, // 4: dlm.v1.AcquireRequest.ttl:type_name -> google.protobuf.Duration
+	57, // 2: dlm.v1.TryLockResponse.ttl:type_name -> google.protobuf.Duration
+	57, // 3: dlm.v1.TryLockResponse.valid_for:type_name -> google.protobuf.Duration
+	57, // 4: dlm.v1.AcquireRequest.ttl:type_name -> google.protobuf.Duration
 	0,  // 5: dlm.v1.AcquireRequest.mode:type_name -> dlm.v1.Mode
-	59, // 6: dlm.v1.AcquireRequest.wait:type_name -> google.protobuf.Duration
-	59, // 7: dlm.v1.AcquireResponse.ttl:type_name -> google.protobuf.Duration
-	59, // 8: dlm.v1.AcquireResponse.valid_for:type_name -> google.protobuf.Duration
-	59, // 9: dlm.v1.ExtendRequest.ttl:type_name -> google.protobuf.Duration
-	59, // 10: dlm.v1.ExtendResponse.ttl:type_name -> google.protobuf.Duration
-	59, // 11: dlm.v1.ExtendResponse.valid_for:type_name -> google.protobuf.Duration
+	57, // 6: dlm.v1.AcquireRequest.wait:type_name -> google.protobuf.Duration
+	57, // 7: dlm.v1.AcquireResponse.ttl:type_name -> google.protobuf.Duration
+	57, // 8: dlm.v1.AcquireResponse.valid_for:type_name -> google.protobuf.Duration
+	57, // 9: dlm.v1.ExtendRequest.ttl:type_name -> google.protobuf.Duration
+	57, // 10: dlm.v1.ExtendResponse.ttl:type_name -> google.protobuf.Duration
+	57, // 11: dlm.v1.ExtendResponse.valid_for:type_name -> google.protobuf.Duration
 	17, // 12: dlm.v1.GetResponse.lock:type_name -> dlm.v1.KeyInfo
 	17, // 13: dlm.v1.ListResponse.locks:type_name -> dlm.v1.KeyInfo
 	25, // 14: dlm.v1.ForceReleaseRequest.deadline:type_name -> dlm.v1.NodeTime
@@ -4234,28 +4158,28 @@ var file_dlm_v1_dlm_proto_depIdxs = []int32{
 	18, // 17: dlm.v1.KeyInfo.holders:type_name -> dlm.v1.Holder
 	19, // 18: dlm.v1.KeyInfo.waiters:type_name -> dlm.v1.Waiter
 	0,  // 19: dlm.v1.Holder.mode:type_name -> dlm.v1.Mode
-	59, // 20: dlm.v1.Holder.ttl:type_name -> google.protobuf.Duration
-	59, // 21: dlm.v1.Holder.held:type_name -> google.protobuf.Duration
-	59, // 22: dlm.v1.Holder.remaining:type_name -> google.protobuf.Duration
+	57, // 20: dlm.v1.Holder.ttl:type_name -> google.protobuf.Duration
+	57, // 21: dlm.v1.Holder.held:type_name -> google.protobuf.Duration
+	57, // 22: dlm.v1.Holder.remaining:type_name -> google.protobuf.Duration
 	0,  // 23: dlm.v1.Waiter.mode:type_name -> dlm.v1.Mode
-	59, // 24: dlm.v1.Waiter.waiting:type_name -> google.protobuf.Duration
+	57, // 24: dlm.v1.Waiter.waiting:type_name -> google.protobuf.Duration
 	1,  // 25: dlm.v1.Error.reason:type_name -> dlm.v1.Reason
 	21, // 26: dlm.v1.Error.held:type_name -> dlm.v1.Held
 	22, // 27: dlm.v1.Error.lost:type_name -> dlm.v1.Lost
 	23, // 28: dlm.v1.Error.permits_mismatch:type_name -> dlm.v1.PermitsMismatch
 	24, // 29: dlm.v1.Error.deadlock:type_name -> dlm.v1.Deadlock
 	18, // 30: dlm.v1.Error.removed:type_name -> dlm.v1.Holder
-	59, // 31: dlm.v1.Held.remaining:type_name -> google.protobuf.Duration
-	58, // 32: dlm.v1.Deadlock.cycle:type_name -> dlm.v1.Deadlock.Wait
-	59, // 33: dlm.v1.NodeTime.uptime:type_name -> google.protobuf.Duration
+	57, // 31: dlm.v1.Held.remaining:type_name -> google.protobuf.Duration
+	56, // 32: dlm.v1.Deadlock.cycle:type_name -> dlm.v1.Deadlock.Wait
+	57, // 33: dlm.v1.NodeTime.uptime:type_name -> google.protobuf.Duration
 	28, // 34: dlm.v1.InfoResponse.properties:type_name -> dlm.v1.Properties
 	25, // 35: dlm.v1.InfoResponse.now:type_name -> dlm.v1.NodeTime
-	59, // 36: dlm.v1.Properties.min_ttl:type_name -> google.protobuf.Duration
-	59, // 37: dlm.v1.Properties.liveness_window:type_name -> google.protobuf.Duration
-	59, // 38: dlm.v1.Properties.poll_interval:type_name -> google.protobuf.Duration
+	57, // 36: dlm.v1.Properties.min_ttl:type_name -> google.protobuf.Duration
+	57, // 37: dlm.v1.Properties.liveness_window:type_name -> google.protobuf.Duration
+	57, // 38: dlm.v1.Properties.poll_interval:type_name -> google.protobuf.Duration
 	31, // 39: dlm.v1.BatchRequest.steps:type_name -> dlm.v1.Step
 	25, // 40: dlm.v1.BatchRequest.deadline:type_name -> dlm.v1.NodeTime
-	59, // 41: dlm.v1.BatchRequest.liveness_window:type_name -> google.protobuf.Duration
+	57, // 41: dlm.v1.BatchRequest.liveness_window:type_name -> google.protobuf.Duration
 	25, // 42: dlm.v1.BatchRequest.other_deadlines:type_name -> dlm.v1.NodeTime
 	32, // 43: dlm.v1.BatchResponse.results:type_name -> dlm.v1.StepResult
 	25, // 44: dlm.v1.BatchResponse.now:type_name -> dlm.v1.NodeTime
@@ -4266,28 +4190,28 @@ var file_dlm_v1_dlm_proto_depIdxs = []int32{
 	35, // 49: dlm.v1.Step.downgrade:type_name -> dlm.v1.Lease
 	35, // 50: dlm.v1.StepResult.leases:type_name -> dlm.v1.Lease
 	20, // 51: dlm.v1.StepResult.error:type_name -> dlm.v1.Error
-	59, // 52: dlm.v1.Claim.ttl:type_name -> google.protobuf.Duration
+	57, // 52: dlm.v1.Claim.ttl:type_name -> google.protobuf.Duration
 	0,  // 53: dlm.v1.Claim.mode:type_name -> dlm.v1.Mode
 	33, // 54: dlm.v1.Claims.claims:type_name -> dlm.v1.Claim
-	59, // 55: dlm.v1.Lease.ttl:type_name -> google.protobuf.Duration
+	57, // 55: dlm.v1.Lease.ttl:type_name -> google.protobuf.Duration
 	0,  // 56: dlm.v1.Lease.mode:type_name -> dlm.v1.Mode
-	59, // 57: dlm.v1.Lease.age:type_name -> google.protobuf.Duration
+	57, // 57: dlm.v1.Lease.age:type_name -> google.protobuf.Duration
 	38, // 58: dlm.v1.ListenResponse.events:type_name -> dlm.v1.Event
 	2,  // 59: dlm.v1.Event.kind:type_name -> dlm.v1.Event.Kind
 	35, // 60: dlm.v1.Event.lease:type_name -> dlm.v1.Lease
 	20, // 61: dlm.v1.Event.error:type_name -> dlm.v1.Error
 	41, // 62: dlm.v1.CheckResponse.findings:type_name -> dlm.v1.Finding
 	44, // 63: dlm.v1.StatusResponse.members:type_name -> dlm.v1.Member
-	59, // 64: dlm.v1.StatusResponse.grants_paused:type_name -> google.protobuf.Duration
+	57, // 64: dlm.v1.StatusResponse.grants_paused:type_name -> google.protobuf.Duration
 	44, // 65: dlm.v1.AddMemberResponse.member:type_name -> dlm.v1.Member
-	59, // 66: dlm.v1.RestoreRequest.grant_delay:type_name -> google.protobuf.Duration
+	57, // 66: dlm.v1.RestoreRequest.grant_delay:type_name -> google.protobuf.Duration
 	54, // 67: dlm.v1.RestoreRequest.source:type_name -> dlm.v1.BackupSource
-	59, // 68: dlm.v1.BackupSource.longest_lease:type_name -> google.protobuf.Duration
-	60, // 69: dlm.v1.BackupSource.taken:type_name -> google.protobuf.Timestamp
-	59, // 70: dlm.v1.RestoreResponse.grant_delay:type_name -> google.protobuf.Duration
-	59, // 71: dlm.v1.RestoreResponse.grants_paused:type_name -> google.protobuf.Duration
-	59, // 72: dlm.v1.ShortenPauseRequest.remaining:type_name -> google.protobuf.Duration
-	59, // 73: dlm.v1.ShortenPauseResponse.before:type_name -> google.protobuf.Duration
+	57, // 68: dlm.v1.RestoreRequest.shorten_pause_to:type_name -> google.protobuf.Duration
+	57, // 69: dlm.v1.BackupSource.longest_lease:type_name -> google.protobuf.Duration
+	58, // 70: dlm.v1.BackupSource.taken:type_name -> google.protobuf.Timestamp
+	57, // 71: dlm.v1.RestoreResponse.grant_delay:type_name -> google.protobuf.Duration
+	57, // 72: dlm.v1.RestoreResponse.grants_paused:type_name -> google.protobuf.Duration
+	57, // 73: dlm.v1.RestoreResponse.paused_before:type_name -> google.protobuf.Duration
 	3,  // 74: dlm.v1.LockService.TryLock:input_type -> dlm.v1.TryLockRequest
 	5,  // 75: dlm.v1.LockService.Acquire:input_type -> dlm.v1.AcquireRequest
 	7,  // 76: dlm.v1.LockService.Extend:input_type -> dlm.v1.ExtendRequest
@@ -4305,27 +4229,25 @@ var file_dlm_v1_dlm_proto_depIdxs = []int32{
 	49, // 88: dlm.v1.ClusterService.TransferLeadership:input_type -> dlm.v1.TransferLeadershipRequest
 	51, // 89: dlm.v1.ClusterService.Snapshot:input_type -> dlm.v1.SnapshotRequest
 	53, // 90: dlm.v1.ClusterService.Restore:input_type -> dlm.v1.RestoreRequest
-	56, // 91: dlm.v1.ClusterService.ShortenPause:input_type -> dlm.v1.ShortenPauseRequest
-	4,  // 92: dlm.v1.LockService.TryLock:output_type -> dlm.v1.TryLockResponse
-	6,  // 93: dlm.v1.LockService.Acquire:output_type -> dlm.v1.AcquireResponse
-	8,  // 94: dlm.v1.LockService.Extend:output_type -> dlm.v1.ExtendResponse
-	10, // 95: dlm.v1.LockService.Release:output_type -> dlm.v1.ReleaseResponse
-	12, // 96: dlm.v1.LockService.Get:output_type -> dlm.v1.GetResponse
-	14, // 97: dlm.v1.LockService.List:output_type -> dlm.v1.ListResponse
-	16, // 98: dlm.v1.LockService.ForceRelease:output_type -> dlm.v1.ForceReleaseResponse
-	27, // 99: dlm.v1.DriverService.Info:output_type -> dlm.v1.InfoResponse
-	30, // 100: dlm.v1.DriverService.Batch:output_type -> dlm.v1.BatchResponse
-	37, // 101: dlm.v1.DriverService.Listen:output_type -> dlm.v1.ListenResponse
-	40, // 102: dlm.v1.DriverService.Check:output_type -> dlm.v1.CheckResponse
-	43, // 103: dlm.v1.ClusterService.Status:output_type -> dlm.v1.StatusResponse
-	46, // 104: dlm.v1.ClusterService.AddMember:output_type -> dlm.v1.AddMemberResponse
-	48, // 105: dlm.v1.ClusterService.RemoveMember:output_type -> dlm.v1.RemoveMemberResponse
-	50, // 106: dlm.v1.ClusterService.TransferLeadership:output_type -> dlm.v1.TransferLeadershipResponse
-	52, // 107: dlm.v1.ClusterService.Snapshot:output_type -> dlm.v1.SnapshotResponse
-	55, // 108: dlm.v1.ClusterService.Restore:output_type -> dlm.v1.RestoreResponse
-	57, // 109: dlm.v1.ClusterService.ShortenPause:output_type -> dlm.v1.ShortenPauseResponse
-	92, // [92:110] is the sub-list for method output_type
-	74, // [74:92] is the sub-list for method input_type
+	4,  // 91: dlm.v1.LockService.TryLock:output_type -> dlm.v1.TryLockResponse
+	6,  // 92: dlm.v1.LockService.Acquire:output_type -> dlm.v1.AcquireResponse
+	8,  // 93: dlm.v1.LockService.Extend:output_type -> dlm.v1.ExtendResponse
+	10, // 94: dlm.v1.LockService.Release:output_type -> dlm.v1.ReleaseResponse
+	12, // 95: dlm.v1.LockService.Get:output_type -> dlm.v1.GetResponse
+	14, // 96: dlm.v1.LockService.List:output_type -> dlm.v1.ListResponse
+	16, // 97: dlm.v1.LockService.ForceRelease:output_type -> dlm.v1.ForceReleaseResponse
+	27, // 98: dlm.v1.DriverService.Info:output_type -> dlm.v1.InfoResponse
+	30, // 99: dlm.v1.DriverService.Batch:output_type -> dlm.v1.BatchResponse
+	37, // 100: dlm.v1.DriverService.Listen:output_type -> dlm.v1.ListenResponse
+	40, // 101: dlm.v1.DriverService.Check:output_type -> dlm.v1.CheckResponse
+	43, // 102: dlm.v1.ClusterService.Status:output_type -> dlm.v1.StatusResponse
+	46, // 103: dlm.v1.ClusterService.AddMember:output_type -> dlm.v1.AddMemberResponse
+	48, // 104: dlm.v1.ClusterService.RemoveMember:output_type -> dlm.v1.RemoveMemberResponse
+	50, // 105: dlm.v1.ClusterService.TransferLeadership:output_type -> dlm.v1.TransferLeadershipResponse
+	52, // 106: dlm.v1.ClusterService.Snapshot:output_type -> dlm.v1.SnapshotResponse
+	55, // 107: dlm.v1.ClusterService.Restore:output_type -> dlm.v1.RestoreResponse
+	91, // [91:108] is the sub-list for method output_type
+	74, // [74:91] is the sub-list for method input_type
 	74, // [74:74] is the sub-list for extension type_name
 	74, // [74:74] is the sub-list for extension extendee
 	0,  // [0:74] is the sub-list for field type_name
@@ -4355,7 +4277,7 @@ func file_dlm_v1_dlm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dlm_v1_dlm_proto_rawDesc), len(file_dlm_v1_dlm_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   56,
+			NumMessages:   54,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
+	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 	"github.com/go-dlm/dlm/api/dlm/v1/dlmv1connect"
 	"github.com/go-dlm/dlm/internal/apiconv"
 	"github.com/go-dlm/dlm/internal/daemon/access"
@@ -27,7 +28,6 @@ var audited = map[string]string{
 	dlmv1connect.ClusterServiceTransferLeadershipProcedure: "transfer-leadership",
 	dlmv1connect.ClusterServiceSnapshotProcedure:           "snapshot",
 	dlmv1connect.ClusterServiceRestoreProcedure:            "restore",
-	dlmv1connect.ClusterServiceShortenPauseProcedure:       "shorten-pause",
 }
 
 // maxAuditRequest truncates only requests that are too large to be valid.
@@ -45,6 +45,9 @@ func (s interceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 		}
 		err = toStatus(err)
 		if action := audited[procedure]; action != "" {
+			if restore, _ := req.Any().(*dlmv1.RestoreRequest); restore.GetShortenPauseTo() != nil {
+				action = "shorten-pause"
+			}
 			var response proto.Message = apiconv.Detail(err)
 			if err == nil {
 				response = res.Any().(proto.Message)

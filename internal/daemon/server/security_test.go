@@ -104,7 +104,7 @@ func TestPermissions(t *testing.T) {
 		{"ClusterService/RemoveMember", "{}", "admin"},
 		{"ClusterService/TransferLeadership", "{}", "admin"},
 		{"ClusterService/Restore", "{}", "admin"},
-		{"ClusterService/ShortenPause", "{}", "admin"},
+		{"ClusterService/Restore", `{"shortenPauseTo":"0s"}`, "admin"},
 	} {
 		for _, name := range names {
 			if res := f.post(c.method, c.body, as(name)...); (res.status != 403) != strings.Contains(c.allowed, name) {

@@ -77,9 +77,6 @@ const (
 	ClusterServiceSnapshotProcedure = "/dlm.v1.ClusterService/Snapshot"
 	// ClusterServiceRestoreProcedure is the fully-qualified name of the ClusterService's Restore RPC.
 	ClusterServiceRestoreProcedure = "/dlm.v1.ClusterService/Restore"
-	// ClusterServiceShortenPauseProcedure is the fully-qualified name of the ClusterService's
-	// ShortenPause RPC.
-	ClusterServiceShortenPauseProcedure = "/dlm.v1.ClusterService/ShortenPause"
 )
 
 // LockServiceClient is a client for the dlm.v1.LockService service.
@@ -530,10 +527,8 @@ type ClusterServiceClient interface {
 	TransferLeadership(context.Context, *v1.TransferLeadershipRequest) (*v1.TransferLeadershipResponse, error)
 	// Snapshot streams a backup.
 	Snapshot(context.Context, *v1.SnapshotRequest) (*connect.ServerStreamForClient[v1.SnapshotResponse], error)
-	// Restore raises the token counter and pauses new grants.
+	// Restore raises the token counter and pauses new grants, or shortens that pause.
 	Restore(context.Context, *v1.RestoreRequest) (*v1.RestoreResponse, error)
-	// ShortenPause ends the pause after a restore sooner. All members must be running.
-	ShortenPause(context.Context, *v1.ShortenPauseRequest) (*v1.ShortenPauseResponse, error)
 }
 
 // NewClusterServiceClient constructs a client for the dlm.v1.ClusterService service. By default, it
@@ -583,12 +578,6 @@ func NewClusterServiceClient(httpClient connect.HTTPClient, baseURL string, opts
 			connect.WithSchema(clusterServiceMethods.ByName("Restore")),
 			connect.WithClientOptions(opts...),
 		),
-		shortenPause: connect.NewClient[v1.ShortenPauseRequest, v1.ShortenPauseResponse](
-			httpClient,
-			baseURL+ClusterServiceShortenPauseProcedure,
-			connect.WithSchema(clusterServiceMethods.ByName("ShortenPause")),
-			connect.WithClientOptions(opts...),
-		),
 	}
 }
 
@@ -600,7 +589,6 @@ type clusterServiceClient struct {
 	transferLeadership *connect.Client[v1.TransferLeadershipRequest, v1.TransferLeadershipResponse]
 	snapshot           *connect.Client[v1.SnapshotRequest, v1.SnapshotResponse]
 	restore            *connect.Client[v1.RestoreRequest, v1.RestoreResponse]
-	shortenPause       *connect.Client[v1.ShortenPauseRequest, v1.ShortenPauseResponse]
 }
 
 // Status calls dlm.v1.ClusterService.Status.
@@ -653,15 +641,6 @@ func (c *clusterServiceClient) Restore(ctx context.Context, req *v1.RestoreReque
 	return nil, err
 }
 
-// ShortenPause calls dlm.v1.ClusterService.ShortenPause.
-func (c *clusterServiceClient) ShortenPause(ctx context.Context, req *v1.ShortenPauseRequest) (*v1.ShortenPauseResponse, error) {
-	response, err := c.shortenPause.CallUnary(ctx, connect.NewRequest(req))
-	if response != nil {
-		return response.Msg, err
-	}
-	return nil, err
-}
-
 // ClusterServiceHandler is an implementation of the dlm.v1.ClusterService service.
 type ClusterServiceHandler interface {
 	// Status describes the members. It works without a leader.
@@ -674,10 +653,8 @@ type ClusterServiceHandler interface {
 	TransferLeadership(context.Context, *v1.TransferLeadershipRequest) (*v1.TransferLeadershipResponse, error)
 	// Snapshot streams a backup.
 	Snapshot(context.Context, *v1.SnapshotRequest, *connect.ServerStream[v1.SnapshotResponse]) error
-	// Restore raises the token counter and pauses new grants.
+	// Restore raises the token counter and pauses new grants, or shortens that pause.
 	Restore(context.Context, *v1.RestoreRequest) (*v1.RestoreResponse, error)
-	// ShortenPause ends the pause after a restore sooner. All members must be running.
-	ShortenPause(context.Context, *v1.ShortenPauseRequest) (*v1.ShortenPauseResponse, error)
 }
 
 // NewClusterServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -723,12 +700,6 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 		connect.WithSchema(clusterServiceMethods.ByName("Restore")),
 		connect.WithHandlerOptions(opts...),
 	)
-	clusterServiceShortenPauseHandler := connect.NewUnaryHandlerSimple(
-		ClusterServiceShortenPauseProcedure,
-		svc.ShortenPause,
-		connect.WithSchema(clusterServiceMethods.ByName("ShortenPause")),
-		connect.WithHandlerOptions(opts...),
-	)
 	return "/dlm.v1.ClusterService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case ClusterServiceStatusProcedure:
@@ -743,8 +714,6 @@ func NewClusterServiceHandler(svc ClusterServiceHandler, opts ...connect.Handler
 			clusterServiceSnapshotHandler.ServeHTTP(w, r)
 		case ClusterServiceRestoreProcedure:
 			clusterServiceRestoreHandler.ServeHTTP(w, r)
-		case ClusterServiceShortenPauseProcedure:
-			clusterServiceShortenPauseHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -776,8 +745,4 @@ func (UnimplementedClusterServiceHandler) Snapshot(context.Context, *v1.Snapshot
 
 func (UnimplementedClusterServiceHandler) Restore(context.Context, *v1.RestoreRequest) (*v1.RestoreResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dlm.v1.ClusterService.Restore is not implemented"))
-}
-
-func (UnimplementedClusterServiceHandler) ShortenPause(context.Context, *v1.ShortenPauseRequest) (*v1.ShortenPauseResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dlm.v1.ClusterService.ShortenPause is not implemented"))
 }
