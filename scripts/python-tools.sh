@@ -1,0 +1,40 @@
+#!/usr/bin/env bash
+# Installs the Python tools, once, and prints the directory of their programs.
+# All clones share the installation, which is in the user's cache.
+set -euo pipefail
+
+python=3.12
+# Python packages, by their names on PyPI.
+packages=(build=1.6.1 hatchling=1.32.4 httpx=0.28.1 mypy=1.20.0 pip=26.2.1 pytest=9.1.1 ruff=0.16.9)
+
+# Other versions get another directory, so older checkouts keep working.
+cache=${XDG_CACHE_HOME:-$HOME/.cache}/dlm-test-tools
+dir=$cache/python-$(cksum <<<"$python ${packages[*]}" | cut -d ' ' -f 1)
+
+install() {
+	rm -rf "$dir"
+	if command -v micromamba >/dev/null; then
+		micromamba create -q -y -p "$dir" --override-channels -c conda-forge \
+			"python=$python" "${packages[@]/#build=/python-build=}"
+	else
+		python3 -m venv "$dir" && "$dir/bin/python" -m pip install -q "${packages[@]/=/==}"
+	fi
+}
+
+if [[ ! -e $dir/installed ]]; then
+	mkdir -p "$cache"
+	exec 9>"$dir.lock"
+	if command -v flock >/dev/null; then # macOS has none
+		flock 9
+	fi
+fi
+if [[ ! -e $dir/installed ]]; then
+	echo "python-tools: installing ${packages[*]}" >&2
+	if ! install >&2; then
+		echo "python-tools: cannot install the tools. Install micromamba, or Python 3.10 or later" \
+			"with venv and pip (on Debian: python3-venv), and check that it reaches its packages." >&2
+		exit 1
+	fi
+	touch "$dir/installed"
+fi
+echo "$dir/bin"
