@@ -67,7 +67,10 @@ var etcdRows = []row{
 	},
 }
 
-var etcdTargets = []target{{w2, "dlm-etcd", "rate", "mutex", atLeast(1)}}
+var etcdTargets = []target{
+	{w2, "dlm-etcd", "rate", "mutex", atLeast(1)},
+	{w6, "dlm-etcd", "permitsRatio", "", atMost(2)},
+}
 
 // startEtcd starts a server as it is outside of tests: it waits for the disk.
 func startEtcd(tb servers.TB) map[string][]server {

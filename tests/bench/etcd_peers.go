@@ -33,12 +33,18 @@ func openEtcdMutex(lasting bool) opener {
 		if !lasting {
 			return p, nil
 		}
-		p.sessions = make([]*concurrency.Session, cfg.workers)
-		return p, each(cfg.workers, 64, func(i int) (err error) {
-			p.sessions[i], err = newEtcdSession(client, cfg.ttl)
-			return err
-		})
+		p.sessions, err = newEtcdSessions(client, cfg)
+		return p, err
 	}
+}
+
+// newEtcdSessions opens a session for each goroutine.
+func newEtcdSessions(client *clientv3.Client, cfg openConfig) ([]*concurrency.Session, error) {
+	sessions := make([]*concurrency.Session, cfg.workers)
+	return sessions, each(cfg.workers, 64, func(i int) (err error) {
+		sessions[i], err = newEtcdSession(client, cfg.ttl)
+		return err
+	})
 }
 
 func (p *etcdMutexPeer) lock(

@@ -20,6 +20,10 @@
 //	W5  10,000 locks held and renewed: memory and traffic
 //	W6  ten times the held locks, permits and waiters: the growth of one call's cost
 //	W7  SIGKILL to a holder: the time until a waiter has the lock
+//	W8  1024 goroutines in 16 managers, without waiting: pairs per second
+//
+// The store "raft" builds the dlm command from this source. To measure another
+// version of the server, set DLM_BENCH_SERVER to the path of its binary.
 //
 // The subcommand "released" measures what remains of keys that are no longer in use.
 //
@@ -113,15 +117,15 @@ func (set *settings) has(name string) bool {
 }
 
 // defaultRounds has many rounds where one is short and noisy.
-const defaultRounds = "9,3,3,2,1,1,1"
+const defaultRounds = "9,3,3,2,1,1,1,3"
 
 func parse(args []string, stderr io.Writer) (*settings, error) {
 	set := &settings{}
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
 	flags.SetOutput(stderr)
 	name := flags.String("b", "redis", "the store: "+strings.Join(slices.Sorted(maps.Keys(stores)), ", "))
-	works := flags.String("w", "1,2,3,4,5,6,7", "the workloads")
-	rounds := flags.String("rounds", defaultRounds, "rounds of every workload, or of W1 to W5 or W7 one by one")
+	works := flags.String("w", "1,2,3,4,5,6,7,8", "the workloads")
+	rounds := flags.String("rounds", defaultRounds, "rounds of every workload, or of W1 to W5 or more one by one")
 	patterns := flags.String("only", "", "measure these rows only: names, or patterns such as dlm-*, with commas")
 	flags.Float64Var(&set.scale, "scale", 1, "shorten the workloads by this factor, for a first look")
 	flags.StringVar(&set.json, "json", "", "write everything that was measured to this `file`")
@@ -153,7 +157,7 @@ func (set *settings) fill(name, works, rounds, patterns string) error {
 	}
 	for text := range strings.SplitSeq(works, ",") {
 		n, err := strconv.Atoi(text)
-		if err != nil || workload(n) < w1 || workload(n) > w7 {
+		if err != nil || workload(n) < w1 || workload(n) > w8 {
 			return fmt.Errorf("-w: there is no workload %q", text)
 		}
 		set.workloads = append(set.workloads, workload(n))
@@ -168,14 +172,13 @@ func (set *settings) fill(name, works, rounds, patterns string) error {
 
 func parseRounds(text string) (map[workload]int, error) {
 	parts := strings.Split(text, ",")
-	switch workload(len(parts)) {
-	case 1:
-		parts = slices.Repeat(parts, int(w7))
-	case w5:
-		parts = append(parts, "1", "1")
-	case w7:
+	switch n := workload(len(parts)); {
+	case n == 1:
+		parts = slices.Repeat(parts, int(w8))
+	case n >= w5 && n <= w8:
+		parts = append(parts, slices.Repeat([]string{"1"}, int(w8-n))...)
 	default:
-		return nil, fmt.Errorf("-rounds: %q is neither one number nor five or seven", text)
+		return nil, fmt.Errorf("-rounds: %q is neither one number nor five to eight", text)
 	}
 	rounds := map[workload]int{}
 	for i, part := range parts {

@@ -51,7 +51,7 @@ func TestSmoke(t *testing.T) {
 		store, only, ours, floor string
 		target                   string // a line of the output
 	}{
-		{"redis", "setnx-floor,blpop-floor,dlm-redis,dlm-quorum", "dlm-redis", "setnx-floor", "| W2 pairs/s, dlm-redis / rueidislock | >= 1 | "},
+		{"redis", "setnx-floor,blpop-floor,dlm-redis,dlm-quorum", "dlm-redis", "setnx-floor", "| W2 pairs/s, dlm-redis / rueidislock | >= 1.20 | "},
 		{"etcd", "put,txn-floor,mutex*,dlm-etcd", "dlm-etcd", "txn-floor", "| W2 pairs/s, dlm-etcd / mutex | >= 1 | "},
 		{"consul", "leader,kv-floor,api-lock-session,dlm-consul", "dlm-consul", "kv-floor", "| W2 pairs/s, dlm-consul / api-lock-session | >= 2 | "},
 		{"postgres", "select1,*-floor,*-pglock,dlm-postgres,dlm-advisory", "dlm-postgres", "row-floor", "| W2 pairs/s, dlm-postgres / cirello-pglock | >= 1 | "},
@@ -69,9 +69,11 @@ func TestSmoke(t *testing.T) {
 	}
 }
 
-func smoke(t *testing.T, s *store, only, ours, floor, target string) {
+// measureSmall runs one short round, and returns its report and output.
+func measureSmall(t *testing.T, args ...string) (r report, output string) {
+	t.Helper()
 	file := filepath.Join(t.TempDir(), "bench.json")
-	args := []string{"-b", s.name, "-scale", "0.02", "-rounds", "1", "-only", only, "-json", file}
+	args = append(args, "-scale", "0.02", "-rounds", "1", "-json", file)
 	var stdout bytes.Buffer
 	if err := parent(t.Context(), args, t, &stdout, logWriter{t}); err != nil {
 		t.Fatal(err)
@@ -81,10 +83,14 @@ func smoke(t *testing.T, s *store, only, ours, floor, target string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var r report
 	if err := json.Unmarshal(text, &r); err != nil {
 		t.Fatal(err)
 	}
+	return r, stdout.String()
+}
+
+func smoke(t *testing.T, s *store, only, ours, floor, target string) {
+	r, output := measureSmall(t, "-b", s.name, "-only", only)
 	rows, err := match(s.rows, only)
 	if err != nil {
 		t.Fatal(err)
@@ -95,7 +101,7 @@ func smoke(t *testing.T, s *store, only, ours, floor, target string) {
 		}
 	}
 	for w, table := range tables {
-		if w == w2 || w == w3 {
+		if w == w2 || w == w3 || w == w8 {
 			continue // they last a moment, in which a busy machine does nothing
 		}
 		for _, c := range table.columns {
@@ -109,11 +115,11 @@ func smoke(t *testing.T, s *store, only, ours, floor, target string) {
 		t.Errorf("W1 of %s takes %v %s per pair, want 2", floor, sent, s.unit)
 	}
 	if len(r.Targets) == 0 || len(r.Summary) == 0 || r.Servers == "" {
-		t.Errorf("the report is not complete: %s", text)
+		t.Errorf("the report is not complete: %+v", r)
 	}
 	for _, want := range []string{"### W1: ", "### W5: ", "### Targets", target, s.unit + " per pair"} {
-		if !strings.Contains(stdout.String(), want) {
-			t.Errorf("%q is not in the output:\n%s", want, stdout.String())
+		if !strings.Contains(output, want) {
+			t.Errorf("%q is not in the output:\n%s", want, output)
 		}
 	}
 }
@@ -150,7 +156,7 @@ func TestParse(t *testing.T) {
 		{"all flags", strings.Fields("-b redis -w 3,4 -rounds 2 -scale 0.5 -only ping,dlm-* -json x"), ""},
 		{"rounds one by one", strings.Fields("-rounds 3,3,3,2,0"), ""},
 		{"unknown store", strings.Fields("-b nothing"), `no store "nothing"`},
-		{"unknown workload", strings.Fields("-w 8"), `no workload "8"`},
+		{"unknown workload", strings.Fields("-w 9"), `no workload "9"`},
 		{"two rounds", strings.Fields("-rounds 1,2"), "neither one number nor five"},
 		{"bad round", strings.Fields("-rounds 1,2,3,4,x"), `"x" is no number`},
 		{"bad scale", strings.Fields("-scale 2"), "at most 1"},

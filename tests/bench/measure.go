@@ -24,6 +24,7 @@ const (
 	w5                     // many locks held
 	w6                     // growth
 	w7                     // recovery
+	w8                     // many callers
 )
 
 func (w workload) String() string { return fmt.Sprintf("W%d", int(w)) }
@@ -49,6 +50,8 @@ func (w workload) workers(scale float64) int {
 		return 64
 	case w3:
 		return 16
+	case w8:
+		return 1024
 	case w4:
 		return waiters(scale) + 1
 	}
@@ -124,6 +127,8 @@ func (f *run) measure(ctx context.Context, r *row, w workload, list []server) er
 		return f.growth(ctx)
 	case w7:
 		return f.recovery(ctx)
+	case w8:
+		return f.manyCallers(ctx)
 	}
 	return fmt.Errorf("no workload %v", w)
 }

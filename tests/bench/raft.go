@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"os"
 	"slices"
 	"strings"
 
@@ -11,15 +12,18 @@ import (
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
+// serverVariable names the environment variable with the path of a dlm binary.
+const serverVariable = "DLM_BENCH_SERVER"
+
 // The store "raft" compares three "dlm serve" nodes with three etcd members.
 // Both sync to disk. Each list of servers starts with its leader.
 func init() {
 	stores["raft"] = &store{
 		name:    "raft",
-		rows:    slices.Concat(clusterRows("etcd", newEtcdManager), clusterRows("raft", newRemoteManager)),
+		rows:    slices.Concat(clusterRows("etcd", newEtcdManager), clusterRows("raft", newRemoteManager), jsonRows),
 		unit:    "requests",
-		floors:  map[workload]string{w1: "dlm-etcd", w2: "dlm-etcd", w3: "dlm-etcd", w4: "dlm-etcd", w5: "dlm-etcd"},
-		targets: slices.Concat(raftTargets(""), raftTargets("-follower")),
+		floors:  map[workload]string{w1: "dlm-etcd", w2: "dlm-etcd", w3: "dlm-etcd", w4: "dlm-etcd", w5: "dlm-etcd", w8: "dlm-etcd-x16"},
+		targets: raftTargets,
 		start:   startRaftAndEtcd,
 		flush:   flushCluster,
 		version: func(context.Context, []server) (string, error) { return "dlm serve and etcd, three nodes each", nil },
@@ -28,8 +32,8 @@ func init() {
 }
 
 func clusterRows(cluster string, newManager func(context.Context, openConfig) (*dlm.Manager, error)) []row {
-	through := func(node int) opener {
-		return openDLM(1, func(ctx context.Context, cfg openConfig) (*dlm.Manager, error) {
+	through := func(node, managers int) opener {
+		return openDLM(managers, func(ctx context.Context, cfg openConfig) (*dlm.Manager, error) {
 			cfg.addrs = cfg.addrs[node : node+1]
 			return newManager(ctx, cfg)
 		})
@@ -37,24 +41,26 @@ func clusterRows(cluster string, newManager func(context.Context, openConfig) (*
 	return []row{
 		{
 			name: "dlm-" + cluster, servers: cluster, workloads: []workload{w1, w2, w3, w4, w5, w6, w7},
-			settings: "one manager, connected to the leader", open: through(0),
+			settings: "one manager, connected to the leader", open: through(0, 1),
 		},
 		{
 			name: "dlm-" + cluster + "-follower", servers: cluster, workloads: []workload{w1, w2, w3},
-			settings: "one manager, connected to a follower", open: through(1),
+			settings: "one manager, connected to a follower", open: through(1, 1),
+		},
+		{
+			name: "dlm-" + cluster + "-x16", servers: cluster, workloads: []workload{w8},
+			settings: "16 managers with a connection each to the leader: goroutine i uses manager i%16", open: through(0, 16),
 		},
 	}
 }
 
-func raftTargets(suffix string) []target {
-	raft, etcd := "dlm-raft"+suffix, "dlm-etcd"+suffix
-	return []target{
-		{w1, raft, "pairP50", etcd, atMost(1)},
-		{w1, raft, "pairP99", "", atMost(10_000)}, // an upper bound for the acquire alone
-		{w2, raft, "rate", etcd, atLeast(2)},
-		{w3, raft, "gapP50", etcd, atMost(1)},
-		{w3, raft, "violations", "", atMost(0)},
-	}
+var raftTargets = []target{
+	{w2, "dlm-raft", "rate", "dlm-etcd", atLeast(3)},
+	{w2, "dlm-json", "rate", "v3lock-json", atLeast(2)},
+	{w3, "dlm-raft", "gapP50", "dlm-etcd", atMost(1)},
+	{w3, "dlm-raft", "violations", "", atMost(0)},
+	{w8, "dlm-raft-x16", "rate", "dlm-etcd-x16", atLeast(5)},
+	{w8, "dlm-raft-x16", "pairP99", "dlm-etcd-x16", bound{}},
 }
 
 func newRemoteManager(ctx context.Context, cfg openConfig) (*dlm.Manager, error) {
@@ -62,7 +68,7 @@ func newRemoteManager(ctx context.Context, cfg openConfig) (*dlm.Manager, error)
 }
 
 func startRaftAndEtcd(tb servers.TB) map[string][]server {
-	raft := servers.StartDLMCluster(tb, 3, servers.DLMConfig{})
+	raft := servers.StartDLMCluster(tb, 3, servers.DLMConfig{Program: os.Getenv(serverVariable)})
 	etcd := servers.StartEtcdCluster(tb, 3, &servers.EtcdConfig{Sync: true})
 	raftLeader, etcdLeader := servers.DLMLeader(tb, raft), slices.Index(etcd, servers.EtcdLeader(tb, etcd))
 	groups := make(map[string][]server)

@@ -131,7 +131,8 @@ var sentByDLM = only(
 )
 
 var redisTargets = []target{
-	{w2, "dlm-redis", "rate", "rueidislock", atLeast(1)},
+	{w1, "dlm-redis", "pairP50", "bsm-redislock", atMost(1.3)},
+	{w2, "dlm-redis", "rate", "rueidislock", atLeast(1.2)},
 	{w2, "dlm-redis", "rate", "redsync-default", atLeast(1)},
 	{w2, "dlm-redis", "rate", "bsm-redislock", atLeast(1)},
 	{w2, "dlm-quorum", "rate", "redsync-5masters", atLeast(1)},

@@ -30,6 +30,19 @@ type table struct {
 	columns    []column
 }
 
+var throughputColumns = []column{
+	{key: "rate", head: "pairs/s", spread: true},
+	{key: "conflicts", head: "conflicts/s"},
+	{key: "failures", head: "errors", worst: most},
+	{key: "violations", head: "violations", worst: most},
+	{key: "pairP50", head: "pair p50 us"},
+	{key: "pairP99", head: "p99 us"},
+	{key: "client", head: "client CPU s/1000"},
+	{key: "server", head: "server CPU s/1000"},
+	{key: "sent", head: "commands per attempt"},
+	{key: "all", head: "all counted"},
+}
+
 var tables = map[workload]table{
 	w1: {"uncontended acquire and release, one goroutine (us)", "pairP50", []column{
 		{key: "pairP50", head: "pair p50", spread: true},
@@ -42,18 +55,7 @@ var tables = map[workload]table{
 		{key: "sent", head: "commands per pair"},
 		{key: "failures", head: "errors", worst: most},
 	}},
-	w2: {"64 goroutines on 1000 keys, without waiting", "rate", []column{
-		{key: "rate", head: "pairs/s", spread: true},
-		{key: "conflicts", head: "conflicts/s"},
-		{key: "failures", head: "errors", worst: most},
-		{key: "violations", head: "violations", worst: most},
-		{key: "pairP50", head: "pair p50 us"},
-		{key: "pairP99", head: "p99 us"},
-		{key: "client", head: "client CPU s/1000"},
-		{key: "server", head: "server CPU s/1000"},
-		{key: "sent", head: "commands per attempt"},
-		{key: "all", head: "all counted"},
-	}},
+	w2: {"64 goroutines on 1000 keys, without waiting", "rate", throughputColumns},
 	w3: {"16 goroutines on one key, held for 1 ms", "gapP50", []column{
 		{key: "rate", head: "acquisitions/s", spread: true},
 		{key: "handOvers", head: "hand-overs to another/s"},
@@ -118,6 +120,7 @@ var tables = map[workload]table{
 	w7: {"recovery after a holder's SIGKILL", "recovery", []column{
 		{key: "recovery", head: "recovery s", spread: true},
 	}},
+	w8: {"1024 goroutines in 16 managers on 16,000 keys, without waiting", "rate", throughputColumns},
 }
 
 // head is the column's head for a store.
@@ -167,7 +170,7 @@ func (o outcomes) value(w workload, row, key string) float64 {
 
 // print writes a table for each workload that was measured, as Markdown.
 func (o outcomes) print(to io.Writer, s *store) {
-	for w := w1; w <= w7; w++ {
+	for w := w1; w <= w8; w++ {
 		var lines [][]string
 		for _, r := range s.rows {
 			if rounds := o.rounds(w, r.name); rounds > 0 {

@@ -15,16 +15,20 @@ import (
 // and then two meet, which is a conflict. Costs are for each attempt, whether
 // it got the lock or not.
 func (f *run) manyKeys(ctx context.Context) error {
-	const count = 1000
+	return f.cycleKeys(ctx, w2, 1000, f.scaled(5*time.Second, 100*time.Millisecond))
+}
+
+// cycleKeys runs the goroutines of a workload over count keys.
+func (f *run) cycleKeys(ctx context.Context, w workload, count int, duration time.Duration) error {
 	var (
-		keys      [count]string
-		watches   [count]watch
+		keys      = make([]string, count)
+		watches   = make([]watch, count)
 		conflicts atomic.Int64
-		workers   = w2.workers(f.scale)
+		workers   = w.workers(f.scale)
 		took      = make([][]time.Duration, workers)
 		wg        sync.WaitGroup
 	)
-	start := prefix(w2)
+	start := prefix(w)
 	for i := range keys {
 		keys[i] = fmt.Sprint(start, i)
 	}
@@ -32,7 +36,7 @@ func (f *run) manyKeys(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	end := time.Now().Add(f.scaled(5*time.Second, 100*time.Millisecond))
+	end := time.Now().Add(duration)
 	for worker := range workers {
 		wg.Go(func() {
 			for i := worker * count / workers; ; i++ {
