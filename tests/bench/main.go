@@ -5,6 +5,7 @@
 //	go run ./tests/bench -b redis -w 1,2 -json bench.json
 //	go run ./tests/bench -b etcd -w 3 -only dlm-*,mutex
 //	go run ./tests/bench released -b redis,sqlite
+//	go run ./tests/bench scale -clients 1000 -locks 100000 -ttl 30s
 //	go run ./tests/bench publish docs/BENCHMARKS.md bench.json
 //
 // Redis keeps everything in memory. The servers of etcd, PostgreSQL, ZooKeeper and
@@ -26,6 +27,7 @@
 // version of the server, set DLM_BENCH_SERVER to the path of its binary.
 //
 // The subcommand "released" measures what remains of keys that are no longer in use.
+// The subcommand "scale" measures a Raft cluster with many clients and locks.
 //
 // Each measurement runs in a process of its own, so that memory, goroutines
 // and connections of one row do not reach the figures of another. In every
@@ -224,6 +226,12 @@ func parent(ctx context.Context, args []string, tb servers.TB, stdout, stderr io
 	}
 	if len(args) > 1 && args[0] == releasedClientCommand {
 		return serveReleasedClient(ctx, args[1], os.Stdin, stdout)
+	}
+	if len(args) > 0 && args[0] == scaleCommand {
+		return measureScale(ctx, args[1:], tb, stdout, stderr)
+	}
+	if len(args) > 0 && args[0] == scaleClientCommand {
+		return serveScaleClients(ctx, stdout)
 	}
 	set, err := parse(args, stderr)
 	if err != nil {

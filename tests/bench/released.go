@@ -118,7 +118,7 @@ type releasedRun struct {
 	releasedKind
 	log    io.Writer
 	store  releasedStore
-	client *releasedClient
+	client *subprocess[releasedRequest, releasedReply]
 	keys   int       // released so far
 	loaded time.Time // the end of the last load; zero before the first
 	lines  [][]string
@@ -127,7 +127,7 @@ type releasedRun struct {
 
 func (r *releasedRun) begin(ctx context.Context, tb servers.TB) (err error) {
 	r.store = r.start(tb)
-	if r.client, err = startReleasedClient(ctx, tb, r.store.url, r.log); err != nil {
+	if r.client, err = startSubprocess[releasedRequest, releasedReply](ctx, tb, r.log, releasedClientCommand, r.store.url); err != nil {
 		return err
 	}
 	_, err = r.client.ask(releasedRequest{}) // connects and creates the schema, outside the baseline

@@ -2,19 +2,15 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"os"
-	"os/exec"
 	"runtime"
 	"sync/atomic"
 	"time"
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/dlmurl"
-	"github.com/go-dlm/dlm/tests/servers"
 )
 
 const (
@@ -42,38 +38,6 @@ type releasedReply struct {
 	ListError string
 }
 
-// releasedClient is the parent's end of a client process.
-type releasedClient struct {
-	requests *json.Encoder
-	replies  *json.Decoder
-}
-
-func startReleasedClient(ctx context.Context, tb servers.TB, url string, stderr io.Writer) (*releasedClient, error) {
-	program, err := os.Executable()
-	if err != nil {
-		return nil, err
-	}
-	cmd := exec.CommandContext(ctx, program, releasedClientCommand, url)
-	cmd.Stderr = stderr
-	in, inErr := cmd.StdinPipe()
-	out, outErr := cmd.StdoutPipe()
-	if err := errors.Join(inErr, outErr, cmd.Start()); err != nil {
-		return nil, err
-	}
-	tb.Cleanup(func() {
-		_ = in.Close()
-		_ = cmd.Wait() // ask has reported a failure
-	})
-	return &releasedClient{json.NewEncoder(in), json.NewDecoder(out)}, nil
-}
-
-func (c *releasedClient) ask(req releasedRequest) (reply releasedReply, err error) {
-	if err := errors.Join(c.requests.Encode(req), c.replies.Decode(&reply)); err != nil {
-		return reply, fmt.Errorf("the client has failed: %w", err)
-	}
-	return reply, nil
-}
-
 // serveReleasedClient answers requests until its input ends.
 func serveReleasedClient(ctx context.Context, url string, in io.Reader, out io.Writer) error {
 	m, err := openManager(ctx, url)
@@ -82,25 +46,17 @@ func serveReleasedClient(ctx context.Context, url string, in io.Reader, out io.W
 	}
 	defer m.Close(ctx)
 	w := &releasedWorkload{growthRun: growthRun{m: m}}
-	for requests, replies := json.NewDecoder(in), json.NewEncoder(out); requests.More(); {
-		var req releasedRequest
-		var reply releasedReply
-		if err := requests.Decode(&req); err != nil {
-			return err
-		}
+	return serveRequests(in, out, func(req releasedRequest) (reply releasedReply, err error) {
 		if req.Total > 0 {
 			reply, err = w.load(ctx, req)
 		} else {
 			reply, err = w.measure(ctx)
 		}
 		if err != nil {
-			return fmt.Errorf("%s after %d keys: %w", m.Properties().Name, w.keys.Load(), err)
+			err = fmt.Errorf("%s after %d keys: %w", m.Properties().Name, w.keys.Load(), err)
 		}
-		if err := replies.Encode(reply); err != nil {
-			return err
-		}
-	}
-	return nil
+		return reply, err
+	})
 }
 
 func openManager(ctx context.Context, url string) (*dlm.Manager, error) {
