@@ -10,6 +10,7 @@ import (
 
 	"github.com/go-dlm/dlm/backends/redislock/internal/server"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/rollback"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
@@ -117,6 +118,9 @@ func readHeld(req driver.Request, r *server.Reply) *driver.HeldError {
 
 // rollBack releases leases even if ctx has ended.
 func (b *Backend) rollBack(ctx context.Context, leases ...driver.Lease) error {
+	if rollback.Forbidden(ctx) {
+		return errors.New("an earlier call may have returned the lock")
+	}
 	ctx, cancel := task.CleanupContext(ctx, minRollbackTime)
 	defer cancel()
 	errs := make([]error, len(leases))

@@ -205,7 +205,7 @@ func (x Event_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Event_Kind.Descriptor instead.
 func (Event_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{35, 0}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{37, 0}
 }
 
 type TryLockRequest struct {
@@ -217,7 +217,11 @@ type TryLockRequest struct {
 	// The capacity of a semaphore. The call takes one permit. Default: 1.
 	Permits int32 `protobuf:"varint,4,opt,name=permits,proto3" json:"permits,omitempty"`
 	// Shown as the first part of the owner. Default: the client's name.
-	Label         string `protobuf:"bytes,5,opt,name=label,proto3" json:"label,omitempty"`
+	Label string `protobuf:"bytes,5,opt,name=label,proto3" json:"label,omitempty"`
+	// Makes the call safe to repeat on any node: calls of one client with the same
+	// key, label and id are one request. Use a new random value for each acquisition,
+	// of 16 to 128 bytes without spaces. Processes that share an id share the lock.
+	RequestId     string `protobuf:"bytes,6,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -287,6 +291,13 @@ func (x *TryLockRequest) GetLabel() string {
 	return ""
 }
 
+func (x *TryLockRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
 type TryLockResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -296,7 +307,9 @@ type TryLockResponse struct {
 	Token int64                `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
 	Ttl   *durationpb.Duration `protobuf:"bytes,4,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	// The lock is safe to use for this long, counted from when the request was sent.
-	ValidFor      *durationpb.Duration `protobuf:"bytes,5,opt,name=valid_for,json=validFor,proto3" json:"valid_for,omitempty"`
+	ValidFor *durationpb.Duration `protobuf:"bytes,5,opt,name=valid_for,json=validFor,proto3" json:"valid_for,omitempty"`
+	// The request's id. An older node ignores the id of a gRPC call, and omits this.
+	RequestId     *string `protobuf:"bytes,6,opt,name=request_id,json=requestId,proto3,oneof" json:"request_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -366,6 +379,13 @@ func (x *TryLockResponse) GetValidFor() *durationpb.Duration {
 	return nil
 }
 
+func (x *TryLockResponse) GetRequestId() string {
+	if x != nil && x.RequestId != nil {
+		return *x.RequestId
+	}
+	return ""
+}
+
 // AcquireRequest extends TryLockRequest.
 type AcquireRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -374,8 +394,12 @@ type AcquireRequest struct {
 	Mode    Mode                   `protobuf:"varint,3,opt,name=mode,proto3,enum=dlm.v1.Mode" json:"mode,omitempty"`
 	Permits int32                  `protobuf:"varint,4,opt,name=permits,proto3" json:"permits,omitempty"`
 	Label   string                 `protobuf:"bytes,5,opt,name=label,proto3" json:"label,omitempty"`
-	// Default and maximum: the server's max-wait.
-	Wait          *durationpb.Duration `protobuf:"bytes,6,opt,name=wait,proto3" json:"wait,omitempty"`
+	// Default and maximum: the server's max-wait. With a request_id, a call waits for
+	// at most a quarter of the liveness window, and at most 5 s.
+	Wait *durationpb.Duration `protobuf:"bytes,6,opt,name=wait,proto3" json:"wait,omitempty"`
+	// As in TryLockRequest. The grant is provisional: until Extend confirms it, it
+	// lasts for at most three quarters of the liveness window.
+	RequestId     string `protobuf:"bytes,7,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -452,14 +476,23 @@ func (x *AcquireRequest) GetWait() *durationpb.Duration {
 	return nil
 }
 
+func (x *AcquireRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
 type AcquireResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Owner string                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
 	Token int64                  `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
-	Ttl   *durationpb.Duration   `protobuf:"bytes,4,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	// Less than the requested TTL if the grant is provisional.
+	Ttl *durationpb.Duration `protobuf:"bytes,4,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	// Counted from when the request was sent, so it includes the wait.
 	ValidFor      *durationpb.Duration `protobuf:"bytes,5,opt,name=valid_for,json=validFor,proto3" json:"valid_for,omitempty"`
+	RequestId     *string              `protobuf:"bytes,6,opt,name=request_id,json=requestId,proto3,oneof" json:"request_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -529,12 +562,21 @@ func (x *AcquireResponse) GetValidFor() *durationpb.Duration {
 	return nil
 }
 
+func (x *AcquireResponse) GetRequestId() string {
+	if x != nil && x.RequestId != nil {
+		return *x.RequestId
+	}
+	return ""
+}
+
 type ExtendRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Owner         string                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
-	Token         int64                  `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
-	Ttl           *durationpb.Duration   `protobuf:"bytes,4,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Owner string                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
+	Token int64                  `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
+	Ttl   *durationpb.Duration   `protobuf:"bytes,4,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	// Up to 256 locks, instead of the other fields.
+	Locks         []*Renewal `protobuf:"bytes,5,rep,name=locks,proto3" json:"locks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -597,18 +639,95 @@ func (x *ExtendRequest) GetTtl() *durationpb.Duration {
 	return nil
 }
 
+func (x *ExtendRequest) GetLocks() []*Renewal {
+	if x != nil {
+		return x.Locks
+	}
+	return nil
+}
+
+type Renewal struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Owner         string                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
+	Token         int64                  `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
+	Ttl           *durationpb.Duration   `protobuf:"bytes,4,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Renewal) Reset() {
+	*x = Renewal{}
+	mi := &file_dlm_v1_dlm_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Renewal) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Renewal) ProtoMessage() {}
+
+func (x *Renewal) ProtoReflect() protoreflect.Message {
+	mi := &file_dlm_v1_dlm_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Renewal.ProtoReflect.Descriptor instead.
+func (*Renewal) Descriptor() ([]byte, []int) {
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *Renewal) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *Renewal) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *Renewal) GetToken() int64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *Renewal) GetTtl() *durationpb.Duration {
+	if x != nil {
+		return x.Ttl
+	}
+	return nil
+}
+
 type ExtendResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Ttl   *durationpb.Duration   `protobuf:"bytes,1,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	// Counted from when the request was sent.
-	ValidFor      *durationpb.Duration `protobuf:"bytes,2,opt,name=valid_for,json=validFor,proto3" json:"valid_for,omitempty"`
+	ValidFor *durationpb.Duration `protobuf:"bytes,2,opt,name=valid_for,json=validFor,proto3" json:"valid_for,omitempty"`
+	// One for each of the request's locks, in the same order.
+	Results       []*RenewalResult `protobuf:"bytes,3,rep,name=results,proto3" json:"results,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ExtendResponse) Reset() {
 	*x = ExtendResponse{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[5]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -620,7 +739,7 @@ func (x *ExtendResponse) String() string {
 func (*ExtendResponse) ProtoMessage() {}
 
 func (x *ExtendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[5]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -633,7 +752,7 @@ func (x *ExtendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendResponse.ProtoReflect.Descriptor instead.
 func (*ExtendResponse) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{5}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ExtendResponse) GetTtl() *durationpb.Duration {
@@ -650,18 +769,92 @@ func (x *ExtendResponse) GetValidFor() *durationpb.Duration {
 	return nil
 }
 
+func (x *ExtendResponse) GetResults() []*RenewalResult {
+	if x != nil {
+		return x.Results
+	}
+	return nil
+}
+
+// RenewalResult has either an error or the other fields.
+type RenewalResult struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Ttl   *durationpb.Duration   `protobuf:"bytes,1,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	// Counted from when the request was sent.
+	ValidFor      *durationpb.Duration `protobuf:"bytes,2,opt,name=valid_for,json=validFor,proto3" json:"valid_for,omitempty"`
+	Error         *Error               `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewalResult) Reset() {
+	*x = RenewalResult{}
+	mi := &file_dlm_v1_dlm_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewalResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewalResult) ProtoMessage() {}
+
+func (x *RenewalResult) ProtoReflect() protoreflect.Message {
+	mi := &file_dlm_v1_dlm_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewalResult.ProtoReflect.Descriptor instead.
+func (*RenewalResult) Descriptor() ([]byte, []int) {
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *RenewalResult) GetTtl() *durationpb.Duration {
+	if x != nil {
+		return x.Ttl
+	}
+	return nil
+}
+
+func (x *RenewalResult) GetValidFor() *durationpb.Duration {
+	if x != nil {
+		return x.ValidFor
+	}
+	return nil
+}
+
+func (x *RenewalResult) GetError() *Error {
+	if x != nil {
+		return x.Error
+	}
+	return nil
+}
+
 type ReleaseRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Owner         string                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
-	Token         int64                  `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Owner string                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
+	Token int64                  `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
+	// Instead of owner and token: withdraws this request's place in the queue or its
+	// lock, and succeeds if it has neither. Never use the id again.
+	RequestId string `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// The label of the request to withdraw.
+	Label         string `protobuf:"bytes,5,opt,name=label,proto3" json:"label,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[6]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -673,7 +866,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[6]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -686,7 +879,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{6}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ReleaseRequest) GetKey() string {
@@ -710,6 +903,20 @@ func (x *ReleaseRequest) GetToken() int64 {
 	return 0
 }
 
+func (x *ReleaseRequest) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
+	}
+	return ""
+}
+
+func (x *ReleaseRequest) GetLabel() string {
+	if x != nil {
+		return x.Label
+	}
+	return ""
+}
+
 type ReleaseResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -718,7 +925,7 @@ type ReleaseResponse struct {
 
 func (x *ReleaseResponse) Reset() {
 	*x = ReleaseResponse{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[7]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -730,7 +937,7 @@ func (x *ReleaseResponse) String() string {
 func (*ReleaseResponse) ProtoMessage() {}
 
 func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[7]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -743,7 +950,7 @@ func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{7}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{9}
 }
 
 type GetRequest struct {
@@ -755,7 +962,7 @@ type GetRequest struct {
 
 func (x *GetRequest) Reset() {
 	*x = GetRequest{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[8]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -767,7 +974,7 @@ func (x *GetRequest) String() string {
 func (*GetRequest) ProtoMessage() {}
 
 func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[8]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -780,7 +987,7 @@ func (x *GetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
 func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{8}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetRequest) GetKey() string {
@@ -799,7 +1006,7 @@ type GetResponse struct {
 
 func (x *GetResponse) Reset() {
 	*x = GetResponse{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[9]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -811,7 +1018,7 @@ func (x *GetResponse) String() string {
 func (*GetResponse) ProtoMessage() {}
 
 func (x *GetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[9]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -824,7 +1031,7 @@ func (x *GetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
 func (*GetResponse) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{9}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *GetResponse) GetLock() *KeyInfo {
@@ -847,7 +1054,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[10]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -859,7 +1066,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[10]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -872,7 +1079,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{10}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListRequest) GetPrefix() string {
@@ -907,7 +1114,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[11]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -919,7 +1126,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[11]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -932,7 +1139,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{11}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListResponse) GetLocks() []*KeyInfo {
@@ -963,7 +1170,7 @@ type ForceReleaseRequest struct {
 
 func (x *ForceReleaseRequest) Reset() {
 	*x = ForceReleaseRequest{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[12]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -975,7 +1182,7 @@ func (x *ForceReleaseRequest) String() string {
 func (*ForceReleaseRequest) ProtoMessage() {}
 
 func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[12]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -988,7 +1195,7 @@ func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ForceReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{12}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ForceReleaseRequest) GetKey() string {
@@ -1028,7 +1235,7 @@ type ForceReleaseResponse struct {
 
 func (x *ForceReleaseResponse) Reset() {
 	*x = ForceReleaseResponse{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[13]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1040,7 +1247,7 @@ func (x *ForceReleaseResponse) String() string {
 func (*ForceReleaseResponse) ProtoMessage() {}
 
 func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[13]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1053,7 +1260,7 @@ func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ForceReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{13}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ForceReleaseResponse) GetRemoved() []*Holder {
@@ -1076,7 +1283,7 @@ type KeyInfo struct {
 
 func (x *KeyInfo) Reset() {
 	*x = KeyInfo{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[14]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1088,7 +1295,7 @@ func (x *KeyInfo) String() string {
 func (*KeyInfo) ProtoMessage() {}
 
 func (x *KeyInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[14]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1101,7 +1308,7 @@ func (x *KeyInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyInfo.ProtoReflect.Descriptor instead.
 func (*KeyInfo) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{14}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *KeyInfo) GetKey() string {
@@ -1146,7 +1353,7 @@ type Holder struct {
 
 func (x *Holder) Reset() {
 	*x = Holder{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[15]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1158,7 +1365,7 @@ func (x *Holder) String() string {
 func (*Holder) ProtoMessage() {}
 
 func (x *Holder) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[15]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1171,7 +1378,7 @@ func (x *Holder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Holder.ProtoReflect.Descriptor instead.
 func (*Holder) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{15}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Holder) GetOwner() string {
@@ -1227,7 +1434,7 @@ type Waiter struct {
 
 func (x *Waiter) Reset() {
 	*x = Waiter{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[16]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1239,7 +1446,7 @@ func (x *Waiter) String() string {
 func (*Waiter) ProtoMessage() {}
 
 func (x *Waiter) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[16]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1252,7 +1459,7 @@ func (x *Waiter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiter.ProtoReflect.Descriptor instead.
 func (*Waiter) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{16}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Waiter) GetOwner() string {
@@ -1303,7 +1510,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[17]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1315,7 +1522,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[17]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1328,7 +1535,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{17}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Error) GetReason() Reason {
@@ -1454,14 +1661,16 @@ type Held struct {
 	Position int32 `protobuf:"varint,5,opt,name=position,proto3" json:"position,omitempty"`
 	Ticket   int64 `protobuf:"varint,6,opt,name=ticket,proto3" json:"ticket,omitempty"`
 	// Why a key without a known holder is refused, such as a pause after a failover.
-	Reason        string `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`
+	Reason string `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`
+	// Set if a request with an id keeps its place. Repeat it within this time.
+	ResumeWithin  *durationpb.Duration `protobuf:"bytes,8,opt,name=resume_within,json=resumeWithin,proto3" json:"resume_within,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[18]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1473,7 +1682,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[18]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1486,7 +1695,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{18}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Held) GetKey() string {
@@ -1538,6 +1747,13 @@ func (x *Held) GetReason() string {
 	return ""
 }
 
+func (x *Held) GetResumeWithin() *durationpb.Duration {
+	if x != nil {
+		return x.ResumeWithin
+	}
+	return nil
+}
+
 type Lost struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -1550,7 +1766,7 @@ type Lost struct {
 
 func (x *Lost) Reset() {
 	*x = Lost{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[19]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1562,7 +1778,7 @@ func (x *Lost) String() string {
 func (*Lost) ProtoMessage() {}
 
 func (x *Lost) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[19]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1575,7 +1791,7 @@ func (x *Lost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lost.ProtoReflect.Descriptor instead.
 func (*Lost) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{19}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Lost) GetKey() string {
@@ -1610,7 +1826,7 @@ type PermitsMismatch struct {
 
 func (x *PermitsMismatch) Reset() {
 	*x = PermitsMismatch{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[20]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1622,7 +1838,7 @@ func (x *PermitsMismatch) String() string {
 func (*PermitsMismatch) ProtoMessage() {}
 
 func (x *PermitsMismatch) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[20]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1635,7 +1851,7 @@ func (x *PermitsMismatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PermitsMismatch.ProtoReflect.Descriptor instead.
 func (*PermitsMismatch) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{20}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PermitsMismatch) GetKey() string {
@@ -1668,7 +1884,7 @@ type Deadlock struct {
 
 func (x *Deadlock) Reset() {
 	*x = Deadlock{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[21]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1680,7 +1896,7 @@ func (x *Deadlock) String() string {
 func (*Deadlock) ProtoMessage() {}
 
 func (x *Deadlock) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[21]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1693,7 +1909,7 @@ func (x *Deadlock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deadlock.ProtoReflect.Descriptor instead.
 func (*Deadlock) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{21}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Deadlock) GetCycle() []*Deadlock_Wait {
@@ -1714,7 +1930,7 @@ type NodeTime struct {
 
 func (x *NodeTime) Reset() {
 	*x = NodeTime{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[22]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1726,7 +1942,7 @@ func (x *NodeTime) String() string {
 func (*NodeTime) ProtoMessage() {}
 
 func (x *NodeTime) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[22]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1739,7 +1955,7 @@ func (x *NodeTime) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeTime.ProtoReflect.Descriptor instead.
 func (*NodeTime) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{22}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *NodeTime) GetProcess() uint64 {
@@ -1764,7 +1980,7 @@ type InfoRequest struct {
 
 func (x *InfoRequest) Reset() {
 	*x = InfoRequest{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[23]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1776,7 +1992,7 @@ func (x *InfoRequest) String() string {
 func (*InfoRequest) ProtoMessage() {}
 
 func (x *InfoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[23]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1789,7 +2005,7 @@ func (x *InfoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InfoRequest.ProtoReflect.Descriptor instead.
 func (*InfoRequest) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{23}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{25}
 }
 
 type InfoResponse struct {
@@ -1809,7 +2025,7 @@ type InfoResponse struct {
 
 func (x *InfoResponse) Reset() {
 	*x = InfoResponse{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[24]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1821,7 +2037,7 @@ func (x *InfoResponse) String() string {
 func (*InfoResponse) ProtoMessage() {}
 
 func (x *InfoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[24]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1834,7 +2050,7 @@ func (x *InfoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InfoResponse.ProtoReflect.Descriptor instead.
 func (*InfoResponse) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{24}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *InfoResponse) GetProperties() *Properties {
@@ -1899,7 +2115,7 @@ type Properties struct {
 
 func (x *Properties) Reset() {
 	*x = Properties{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[25]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1911,7 +2127,7 @@ func (x *Properties) String() string {
 func (*Properties) ProtoMessage() {}
 
 func (x *Properties) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[25]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1924,7 +2140,7 @@ func (x *Properties) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Properties.ProtoReflect.Descriptor instead.
 func (*Properties) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{25}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Properties) GetStore() string {
@@ -2026,7 +2242,7 @@ type BatchRequest struct {
 
 func (x *BatchRequest) Reset() {
 	*x = BatchRequest{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[26]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2038,7 +2254,7 @@ func (x *BatchRequest) String() string {
 func (*BatchRequest) ProtoMessage() {}
 
 func (x *BatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[26]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2051,7 +2267,7 @@ func (x *BatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchRequest.ProtoReflect.Descriptor instead.
 func (*BatchRequest) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{26}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *BatchRequest) GetSteps() []*Step {
@@ -2094,7 +2310,7 @@ type BatchResponse struct {
 
 func (x *BatchResponse) Reset() {
 	*x = BatchResponse{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[27]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2106,7 +2322,7 @@ func (x *BatchResponse) String() string {
 func (*BatchResponse) ProtoMessage() {}
 
 func (x *BatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[27]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2119,7 +2335,7 @@ func (x *BatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchResponse.ProtoReflect.Descriptor instead.
 func (*BatchResponse) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{27}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *BatchResponse) GetResults() []*StepResult {
@@ -2159,7 +2375,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[28]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2171,7 +2387,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[28]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2184,7 +2400,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{28}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Step) GetOp() isStep_Op {
@@ -2283,7 +2499,7 @@ type StepResult struct {
 
 func (x *StepResult) Reset() {
 	*x = StepResult{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[29]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2295,7 +2511,7 @@ func (x *StepResult) String() string {
 func (*StepResult) ProtoMessage() {}
 
 func (x *StepResult) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[29]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2308,7 +2524,7 @@ func (x *StepResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepResult.ProtoReflect.Descriptor instead.
 func (*StepResult) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{29}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *StepResult) GetLeases() []*Lease {
@@ -2344,7 +2560,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[30]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2356,7 +2572,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[30]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2369,7 +2585,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{30}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Claim) GetKey() string {
@@ -2444,7 +2660,7 @@ type Claims struct {
 
 func (x *Claims) Reset() {
 	*x = Claims{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[31]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2456,7 +2672,7 @@ func (x *Claims) String() string {
 func (*Claims) ProtoMessage() {}
 
 func (x *Claims) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[31]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2469,7 +2685,7 @@ func (x *Claims) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claims.ProtoReflect.Descriptor instead.
 func (*Claims) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{31}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Claims) GetClaims() []*Claim {
@@ -2493,7 +2709,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[32]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2505,7 +2721,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[32]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2518,7 +2734,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{32}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Lease) GetKey() string {
@@ -2575,7 +2791,7 @@ type ListenRequest struct {
 
 func (x *ListenRequest) Reset() {
 	*x = ListenRequest{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[33]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2587,7 +2803,7 @@ func (x *ListenRequest) String() string {
 func (*ListenRequest) ProtoMessage() {}
 
 func (x *ListenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[33]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2600,7 +2816,7 @@ func (x *ListenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListenRequest.ProtoReflect.Descriptor instead.
 func (*ListenRequest) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{33}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListenRequest) GetManager() string {
@@ -2629,7 +2845,7 @@ type ListenResponse struct {
 
 func (x *ListenResponse) Reset() {
 	*x = ListenResponse{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[34]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2641,7 +2857,7 @@ func (x *ListenResponse) String() string {
 func (*ListenResponse) ProtoMessage() {}
 
 func (x *ListenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[34]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2654,7 +2870,7 @@ func (x *ListenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListenResponse.ProtoReflect.Descriptor instead.
 func (*ListenResponse) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{34}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListenResponse) GetEvents() []*Event {
@@ -2683,7 +2899,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[35]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2695,7 +2911,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[35]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2708,7 +2924,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{35}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Event) GetKind() Event_Kind {
@@ -2747,7 +2963,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[36]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2759,7 +2975,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[36]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2772,7 +2988,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{36}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{38}
 }
 
 type CheckResponse struct {
@@ -2784,7 +3000,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[37]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2796,7 +3012,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[37]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2809,7 +3025,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{37}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *CheckResponse) GetFindings() []*Finding {
@@ -2833,7 +3049,7 @@ type Finding struct {
 
 func (x *Finding) Reset() {
 	*x = Finding{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[38]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2845,7 +3061,7 @@ func (x *Finding) String() string {
 func (*Finding) ProtoMessage() {}
 
 func (x *Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[38]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2858,7 +3074,7 @@ func (x *Finding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finding.ProtoReflect.Descriptor instead.
 func (*Finding) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{38}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Finding) GetCheck() string {
@@ -2904,7 +3120,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[39]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2916,7 +3132,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[39]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2929,7 +3145,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{39}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{41}
 }
 
 type StatusResponse struct {
@@ -2952,7 +3168,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[40]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2964,7 +3180,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[40]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2977,7 +3193,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{40}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -3062,7 +3278,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[41]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3074,7 +3290,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[41]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3087,7 +3303,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{41}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Member) GetId() string {
@@ -3163,7 +3379,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[42]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3175,7 +3391,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[42]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3188,7 +3404,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{42}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *AddMemberRequest) GetAddress() string {
@@ -3207,7 +3423,7 @@ type AddMemberResponse struct {
 
 func (x *AddMemberResponse) Reset() {
 	*x = AddMemberResponse{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[43]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3219,7 +3435,7 @@ func (x *AddMemberResponse) String() string {
 func (*AddMemberResponse) ProtoMessage() {}
 
 func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[43]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3232,7 +3448,7 @@ func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberResponse.ProtoReflect.Descriptor instead.
 func (*AddMemberResponse) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{43}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *AddMemberResponse) GetMember() *Member {
@@ -3252,7 +3468,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[44]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3264,7 +3480,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[44]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3277,7 +3493,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{44}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RemoveMemberRequest) GetMember() string {
@@ -3295,7 +3511,7 @@ type RemoveMemberResponse struct {
 
 func (x *RemoveMemberResponse) Reset() {
 	*x = RemoveMemberResponse{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[45]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3307,7 +3523,7 @@ func (x *RemoveMemberResponse) String() string {
 func (*RemoveMemberResponse) ProtoMessage() {}
 
 func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[45]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3320,7 +3536,7 @@ func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberResponse.ProtoReflect.Descriptor instead.
 func (*RemoveMemberResponse) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{45}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{47}
 }
 
 type TransferLeadershipRequest struct {
@@ -3333,7 +3549,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[46]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3345,7 +3561,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[46]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3358,7 +3574,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{46}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *TransferLeadershipRequest) GetMember() string {
@@ -3376,7 +3592,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[47]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3388,7 +3604,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[47]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3401,7 +3617,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{47}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{49}
 }
 
 type SnapshotRequest struct {
@@ -3414,7 +3630,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[48]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3426,7 +3642,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[48]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3439,7 +3655,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{48}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SnapshotRequest) GetAllowStale() bool {
@@ -3458,7 +3674,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[49]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3470,7 +3686,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[49]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3483,7 +3699,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{49}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SnapshotResponse) GetData() []byte {
@@ -3510,7 +3726,7 @@ type RestoreRequest struct {
 
 func (x *RestoreRequest) Reset() {
 	*x = RestoreRequest{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[50]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3522,7 +3738,7 @@ func (x *RestoreRequest) String() string {
 func (*RestoreRequest) ProtoMessage() {}
 
 func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[50]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3535,7 +3751,7 @@ func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRequest.ProtoReflect.Descriptor instead.
 func (*RestoreRequest) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{50}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RestoreRequest) GetTokenFloor() int64 {
@@ -3580,7 +3796,7 @@ type BackupSource struct {
 
 func (x *BackupSource) Reset() {
 	*x = BackupSource{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[51]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3592,7 +3808,7 @@ func (x *BackupSource) String() string {
 func (*BackupSource) ProtoMessage() {}
 
 func (x *BackupSource) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[51]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3605,7 +3821,7 @@ func (x *BackupSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupSource.ProtoReflect.Descriptor instead.
 func (*BackupSource) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{51}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *BackupSource) GetLastToken() int64 {
@@ -3645,7 +3861,7 @@ type RestoreResponse struct {
 
 func (x *RestoreResponse) Reset() {
 	*x = RestoreResponse{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[52]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3657,7 +3873,7 @@ func (x *RestoreResponse) String() string {
 func (*RestoreResponse) ProtoMessage() {}
 
 func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[52]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3670,7 +3886,7 @@ func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
 func (*RestoreResponse) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{52}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RestoreResponse) GetTokenFloor() int64 {
@@ -3711,7 +3927,7 @@ type Deadlock_Wait struct {
 
 func (x *Deadlock_Wait) Reset() {
 	*x = Deadlock_Wait{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[53]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3723,7 +3939,7 @@ func (x *Deadlock_Wait) String() string {
 func (*Deadlock_Wait) ProtoMessage() {}
 
 func (x *Deadlock_Wait) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[53]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3736,7 +3952,7 @@ func (x *Deadlock_Wait) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deadlock_Wait.ProtoReflect.Descriptor instead.
 func (*Deadlock_Wait) Descriptor() ([]byte, []int) {
-	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{21, 0}
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{23, 0}
 }
 
 func (x *Deadlock_Wait) GetOwner() string {
@@ -3757,44 +3973,68 @@ var File_dlm_v1_dlm_proto protoreflect.FileDescriptor
 
 const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\n" +
-	"\x10dlm/v1/dlm.proto\x12\x06dlm.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa1\x01\n" +
+	"\x10dlm/v1/dlm.proto\x12\x06dlm.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc0\x01\n" +
 	"\x0eTryLockRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12+\n" +
 	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12 \n" +
 	"\x04mode\x18\x03 \x01(\x0e2\f.dlm.v1.ModeR\x04mode\x12\x18\n" +
 	"\apermits\x18\x04 \x01(\x05R\apermits\x12\x14\n" +
-	"\x05label\x18\x05 \x01(\tR\x05label\"\xb4\x01\n" +
+	"\x05label\x18\x05 \x01(\tR\x05label\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x06 \x01(\tR\trequestId\"\xe7\x01\n" +
 	"\x0fTryLockResponse\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x03R\x05token\x12+\n" +
 	"\x03ttl\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x126\n" +
-	"\tvalid_for\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\bvalidFor\"\xd0\x01\n" +
+	"\tvalid_for\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\bvalidFor\x12\"\n" +
+	"\n" +
+	"request_id\x18\x06 \x01(\tH\x00R\trequestId\x88\x01\x01B\r\n" +
+	"\v_request_id\"\xef\x01\n" +
 	"\x0eAcquireRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12+\n" +
 	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12 \n" +
 	"\x04mode\x18\x03 \x01(\x0e2\f.dlm.v1.ModeR\x04mode\x12\x18\n" +
 	"\apermits\x18\x04 \x01(\x05R\apermits\x12\x14\n" +
 	"\x05label\x18\x05 \x01(\tR\x05label\x12-\n" +
-	"\x04wait\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\xb4\x01\n" +
+	"\x04wait\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x04wait\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\a \x01(\tR\trequestId\"\xe7\x01\n" +
 	"\x0fAcquireResponse\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x03R\x05token\x12+\n" +
 	"\x03ttl\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x126\n" +
-	"\tvalid_for\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\bvalidFor\"z\n" +
+	"\tvalid_for\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\bvalidFor\x12\"\n" +
+	"\n" +
+	"request_id\x18\x06 \x01(\tH\x00R\trequestId\x88\x01\x01B\r\n" +
+	"\v_request_id\"\xa1\x01\n" +
 	"\rExtendRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x03R\x05token\x12+\n" +
-	"\x03ttl\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"u\n" +
+	"\x03ttl\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12%\n" +
+	"\x05locks\x18\x05 \x03(\v2\x0f.dlm.v1.RenewalR\x05locks\"t\n" +
+	"\aRenewal\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
+	"\x05token\x18\x03 \x01(\x03R\x05token\x12+\n" +
+	"\x03ttl\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"\xa6\x01\n" +
 	"\x0eExtendResponse\x12+\n" +
 	"\x03ttl\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x126\n" +
-	"\tvalid_for\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\bvalidFor\"N\n" +
+	"\tvalid_for\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\bvalidFor\x12/\n" +
+	"\aresults\x18\x03 \x03(\v2\x15.dlm.v1.RenewalResultR\aresults\"\x99\x01\n" +
+	"\rRenewalResult\x12+\n" +
+	"\x03ttl\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x126\n" +
+	"\tvalid_for\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\bvalidFor\x12#\n" +
+	"\x05error\x18\x03 \x01(\v2\r.dlm.v1.ErrorR\x05error\"\x83\x01\n" +
 	"\x0eReleaseRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
-	"\x05token\x18\x03 \x01(\x03R\x05token\"\x11\n" +
+	"\x05token\x18\x03 \x01(\x03R\x05token\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x04 \x01(\tR\trequestId\x12\x14\n" +
+	"\x05label\x18\x05 \x01(\tR\x05label\"\x11\n" +
 	"\x0fReleaseResponse\"\x1e\n" +
 	"\n" +
 	"GetRequest\x12\x10\n" +
@@ -3845,7 +4085,7 @@ const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\x11store_unreachable\x18\t \x01(\bR\x10storeUnreachable\x12#\n" +
 	"\rstore_refused\x18\n" +
 	" \x01(\bR\fstoreRefusedB\b\n" +
-	"\x06detail\"\xcb\x01\n" +
+	"\x06detail\"\x8b\x02\n" +
 	"\x04Held\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
 	"\x06holder\x18\x02 \x01(\tR\x06holder\x12\x14\n" +
@@ -3853,7 +4093,8 @@ const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\tremaining\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\tremaining\x12\x1a\n" +
 	"\bposition\x18\x05 \x01(\x05R\bposition\x12\x16\n" +
 	"\x06ticket\x18\x06 \x01(\x03R\x06ticket\x12\x16\n" +
-	"\x06reason\x18\a \x01(\tR\x06reason\"F\n" +
+	"\x06reason\x18\a \x01(\tR\x06reason\x12>\n" +
+	"\rresume_within\x18\b \x01(\v2\x19.google.protobuf.DurationR\fresumeWithin\"F\n" +
 	"\x04Lost\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x03R\x05token\x12\x16\n" +
@@ -4075,7 +4316,7 @@ func file_dlm_v1_dlm_proto_rawDescGZIP() []byte {
 }
 
 var file_dlm_v1_dlm_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_dlm_v1_dlm_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
+var file_dlm_v1_dlm_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
 var file_dlm_v1_dlm_proto_goTypes = []any{
 	(Mode)(0),                          // 0: dlm.v1.Mode
 	(Reason)(0),                        // 1: dlm.v1.Reason
@@ -4085,172 +4326,181 @@ var file_dlm_v1_dlm_proto_goTypes = []any{
 	(*AcquireRequest)(nil),             // 5: dlm.v1.AcquireRequest
 	(*AcquireResponse)(nil),            // 6: dlm.v1.AcquireResponse
 	(*ExtendRequest)(nil),              // 7: dlm.v1.ExtendRequest
-	(*ExtendResponse)(nil),             // 8: dlm.v1.ExtendResponse
-	(*ReleaseRequest)(nil),             // 9: dlm.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),            // 10: dlm.v1.ReleaseResponse
-	(*GetRequest)(nil),                 // 11: dlm.v1.GetRequest
-	(*GetResponse)(nil),                // 12: dlm.v1.GetResponse
-	(*ListRequest)(nil),                // 13: dlm.v1.ListRequest
-	(*ListResponse)(nil),               // 14: dlm.v1.ListResponse
-	(*ForceReleaseRequest)(nil),        // 15: dlm.v1.ForceReleaseRequest
-	(*ForceReleaseResponse)(nil),       // 16: dlm.v1.ForceReleaseResponse
-	(*KeyInfo)(nil),                    // 17: dlm.v1.KeyInfo
-	(*Holder)(nil),                     // 18: dlm.v1.Holder
-	(*Waiter)(nil),                     // 19: dlm.v1.Waiter
-	(*Error)(nil),                      // 20: dlm.v1.Error
-	(*Held)(nil),                       // 21: dlm.v1.Held
-	(*Lost)(nil),                       // 22: dlm.v1.Lost
-	(*PermitsMismatch)(nil),            // 23: dlm.v1.PermitsMismatch
-	(*Deadlock)(nil),                   // 24: dlm.v1.Deadlock
-	(*NodeTime)(nil),                   // 25: dlm.v1.NodeTime
-	(*InfoRequest)(nil),                // 26: dlm.v1.InfoRequest
-	(*InfoResponse)(nil),               // 27: dlm.v1.InfoResponse
-	(*Properties)(nil),                 // 28: dlm.v1.Properties
-	(*BatchRequest)(nil),               // 29: dlm.v1.BatchRequest
-	(*BatchResponse)(nil),              // 30: dlm.v1.BatchResponse
-	(*Step)(nil),                       // 31: dlm.v1.Step
-	(*StepResult)(nil),                 // 32: dlm.v1.StepResult
-	(*Claim)(nil),                      // 33: dlm.v1.Claim
-	(*Claims)(nil),                     // 34: dlm.v1.Claims
-	(*Lease)(nil),                      // 35: dlm.v1.Lease
-	(*ListenRequest)(nil),              // 36: dlm.v1.ListenRequest
-	(*ListenResponse)(nil),             // 37: dlm.v1.ListenResponse
-	(*Event)(nil),                      // 38: dlm.v1.Event
-	(*CheckRequest)(nil),               // 39: dlm.v1.CheckRequest
-	(*CheckResponse)(nil),              // 40: dlm.v1.CheckResponse
-	(*Finding)(nil),                    // 41: dlm.v1.Finding
-	(*StatusRequest)(nil),              // 42: dlm.v1.StatusRequest
-	(*StatusResponse)(nil),             // 43: dlm.v1.StatusResponse
-	(*Member)(nil),                     // 44: dlm.v1.Member
-	(*AddMemberRequest)(nil),           // 45: dlm.v1.AddMemberRequest
-	(*AddMemberResponse)(nil),          // 46: dlm.v1.AddMemberResponse
-	(*RemoveMemberRequest)(nil),        // 47: dlm.v1.RemoveMemberRequest
-	(*RemoveMemberResponse)(nil),       // 48: dlm.v1.RemoveMemberResponse
-	(*TransferLeadershipRequest)(nil),  // 49: dlm.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 50: dlm.v1.TransferLeadershipResponse
-	(*SnapshotRequest)(nil),            // 51: dlm.v1.SnapshotRequest
-	(*SnapshotResponse)(nil),           // 52: dlm.v1.SnapshotResponse
-	(*RestoreRequest)(nil),             // 53: dlm.v1.RestoreRequest
-	(*BackupSource)(nil),               // 54: dlm.v1.BackupSource
-	(*RestoreResponse)(nil),            // 55: dlm.v1.RestoreResponse
-	(*Deadlock_Wait)(nil),              // 56: dlm.v1.Deadlock.Wait
-	(*durationpb.Duration)(nil),        // 57: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),      // 58: google.protobuf.Timestamp
+	(*Renewal)(nil),                    // 8: dlm.v1.Renewal
+	(*ExtendResponse)(nil),             // 9: dlm.v1.ExtendResponse
+	(*RenewalResult)(nil),              // 10: dlm.v1.RenewalResult
+	(*ReleaseRequest)(nil),             // 11: dlm.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),            // 12: dlm.v1.ReleaseResponse
+	(*GetRequest)(nil),                 // 13: dlm.v1.GetRequest
+	(*GetResponse)(nil),                // 14: dlm.v1.GetResponse
+	(*ListRequest)(nil),                // 15: dlm.v1.ListRequest
+	(*ListResponse)(nil),               // 16: dlm.v1.ListResponse
+	(*ForceReleaseRequest)(nil),        // 17: dlm.v1.ForceReleaseRequest
+	(*ForceReleaseResponse)(nil),       // 18: dlm.v1.ForceReleaseResponse
+	(*KeyInfo)(nil),                    // 19: dlm.v1.KeyInfo
+	(*Holder)(nil),                     // 20: dlm.v1.Holder
+	(*Waiter)(nil),                     // 21: dlm.v1.Waiter
+	(*Error)(nil),                      // 22: dlm.v1.Error
+	(*Held)(nil),                       // 23: dlm.v1.Held
+	(*Lost)(nil),                       // 24: dlm.v1.Lost
+	(*PermitsMismatch)(nil),            // 25: dlm.v1.PermitsMismatch
+	(*Deadlock)(nil),                   // 26: dlm.v1.Deadlock
+	(*NodeTime)(nil),                   // 27: dlm.v1.NodeTime
+	(*InfoRequest)(nil),                // 28: dlm.v1.InfoRequest
+	(*InfoResponse)(nil),               // 29: dlm.v1.InfoResponse
+	(*Properties)(nil),                 // 30: dlm.v1.Properties
+	(*BatchRequest)(nil),               // 31: dlm.v1.BatchRequest
+	(*BatchResponse)(nil),              // 32: dlm.v1.BatchResponse
+	(*Step)(nil),                       // 33: dlm.v1.Step
+	(*StepResult)(nil),                 // 34: dlm.v1.StepResult
+	(*Claim)(nil),                      // 35: dlm.v1.Claim
+	(*Claims)(nil),                     // 36: dlm.v1.Claims
+	(*Lease)(nil),                      // 37: dlm.v1.Lease
+	(*ListenRequest)(nil),              // 38: dlm.v1.ListenRequest
+	(*ListenResponse)(nil),             // 39: dlm.v1.ListenResponse
+	(*Event)(nil),                      // 40: dlm.v1.Event
+	(*CheckRequest)(nil),               // 41: dlm.v1.CheckRequest
+	(*CheckResponse)(nil),              // 42: dlm.v1.CheckResponse
+	(*Finding)(nil),                    // 43: dlm.v1.Finding
+	(*StatusRequest)(nil),              // 44: dlm.v1.StatusRequest
+	(*StatusResponse)(nil),             // 45: dlm.v1.StatusResponse
+	(*Member)(nil),                     // 46: dlm.v1.Member
+	(*AddMemberRequest)(nil),           // 47: dlm.v1.AddMemberRequest
+	(*AddMemberResponse)(nil),          // 48: dlm.v1.AddMemberResponse
+	(*RemoveMemberRequest)(nil),        // 49: dlm.v1.RemoveMemberRequest
+	(*RemoveMemberResponse)(nil),       // 50: dlm.v1.RemoveMemberResponse
+	(*TransferLeadershipRequest)(nil),  // 51: dlm.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 52: dlm.v1.TransferLeadershipResponse
+	(*SnapshotRequest)(nil),            // 53: dlm.v1.SnapshotRequest
+	(*SnapshotResponse)(nil),           // 54: dlm.v1.SnapshotResponse
+	(*RestoreRequest)(nil),             // 55: dlm.v1.RestoreRequest
+	(*BackupSource)(nil),               // 56: dlm.v1.BackupSource
+	(*RestoreResponse)(nil),            // 57: dlm.v1.RestoreResponse
+	(*Deadlock_Wait)(nil),              // 58: dlm.v1.Deadlock.Wait
+	(*durationpb.Duration)(nil),        // 59: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),      // 60: google.protobuf.Timestamp
 }
 var file_dlm_v1_dlm_proto_depIdxs = []int32{
-	57, // 0: dlm.v1.TryLockRequest.ttl:type_name -> google.protobuf.Duration
+	59, // 0: dlm.v1.TryLockRequest.ttl:type_name -> google.protobuf.Duration
 	0,  // 1: dlm.v1.TryLockRequest.mode:type_name -> dlm.v1.Mode
-	57, // 2: dlm.v1.TryLockResponse.ttl:type_name -> google.protobuf.Duration
-	57, // 3: dlm.v1.TryLockResponse.valid_for:type_name -> google.protobuf.Duration
-	57, // 4: dlm.v1.AcquireRequest.ttl:type_name -> google.protobuf.Duration
+	59, // 2: dlm.v1.TryLockResponse.ttl:type_name -> google.protobuf.Duration
+	59, // 3: dlm.v1.TryLockResponse.valid_for:type_name -> google.protobuf.Duration
+	59, // 4: dlm.v1.AcquireRequest.ttl:type_name -> google.protobuf.Duration
 	0,  // 5: dlm.v1.AcquireRequest.mode:type_name -> dlm.v1.Mode
-	57, // 6: dlm.v1.AcquireRequest.wait:type_name -> google.protobuf.Duration
-	57, // 7: dlm.v1.AcquireResponse.ttl:type_name -> google.protobuf.Duration
-	57, // 8: dlm.v1.AcquireResponse.valid_for:type_name -> google.protobuf.Duration
-	57, // 9: dlm.v1.ExtendRequest.ttl:type_name -> google.protobuf.Duration
-	57, // 10: dlm.v1.ExtendResponse.ttl:type_name -> google.protobuf.Duration
-	57, // 11: dlm.v1.ExtendResponse.valid_for:type_name -> google.protobuf.Duration
-	17, // 12: dlm.v1.GetResponse.lock:type_name -> dlm.v1.KeyInfo
-	17, // 13: dlm.v1.ListResponse.locks:type_name -> dlm.v1.KeyInfo
-	25, // 14: dlm.v1.ForceReleaseRequest.deadline:type_name -> dlm.v1.NodeTime
-	25, // 15: dlm.v1.ForceReleaseRequest.other_deadlines:type_name -> dlm.v1.NodeTime
-	18, // 16: dlm.v1.ForceReleaseResponse.removed:type_name -> dlm.v1.Holder
-	18, // 17: dlm.v1.KeyInfo.holders:type_name -> dlm.v1.Holder
-	19, // 18: dlm.v1.KeyInfo.waiters:type_name -> dlm.v1.Waiter
-	0,  // 19: dlm.v1.Holder.mode:type_name -> dlm.v1.Mode
-	57, // 20: dlm.v1.Holder.ttl:type_name -> google.protobuf.Duration
-	57, // 21: dlm.v1.Holder.held:type_name -> google.protobuf.Duration
-	57, // 22: dlm.v1.Holder.remaining:type_name -> google.protobuf.Duration
-	0,  // 23: dlm.v1.Waiter.mode:type_name -> dlm.v1.Mode
-	57, // 24: dlm.v1.Waiter.waiting:type_name -> google.protobuf.Duration
-	1,  // 25: dlm.v1.Error.reason:type_name -> dlm.v1.Reason
-	21, // 26: dlm.v1.Error.held:type_name -> dlm.v1.Held
-	22, // 27: dlm.v1.Error.lost:type_name -> dlm.v1.Lost
-	23, // 28: dlm.v1.Error.permits_mismatch:type_name -> dlm.v1.PermitsMismatch
-	24, // 29: dlm.v1.Error.deadlock:type_name -> dlm.v1.Deadlock
-	18, // 30: dlm.v1.Error.removed:type_name -> dlm.v1.Holder
-	57, // 31: dlm.v1.Held.remaining:type_name -> google.protobuf.Duration
-	56, // 32: dlm.v1.Deadlock.cycle:type_name -> dlm.v1.Deadlock.Wait
-	57, // 33: dlm.v1.NodeTime.uptime:type_name -> google.protobuf.Duration
-	28, // 34: dlm.v1.InfoResponse.properties:type_name -> dlm.v1.Properties
-	25, // 35: dlm.v1.InfoResponse.now:type_name -> dlm.v1.NodeTime
-	57, // 36: dlm.v1.Properties.min_ttl:type_name -> google.protobuf.Duration
-	57, // 37: dlm.v1.Properties.liveness_window:type_name -> google.protobuf.Duration
-	57, // 38: dlm.v1.Properties.poll_interval:type_name -> google.protobuf.Duration
-	31, // 39: dlm.v1.BatchRequest.steps:type_name -> dlm.v1.Step
-	25, // 40: dlm.v1.BatchRequest.deadline:type_name -> dlm.v1.NodeTime
-	57, // 41: dlm.v1.BatchRequest.liveness_window:type_name -> google.protobuf.Duration
-	25, // 42: dlm.v1.BatchRequest.other_deadlines:type_name -> dlm.v1.NodeTime
-	32, // 43: dlm.v1.BatchResponse.results:type_name -> dlm.v1.StepResult
-	25, // 44: dlm.v1.BatchResponse.now:type_name -> dlm.v1.NodeTime
-	33, // 45: dlm.v1.Step.acquire:type_name -> dlm.v1.Claim
-	34, // 46: dlm.v1.Step.acquire_all:type_name -> dlm.v1.Claims
-	35, // 47: dlm.v1.Step.extend:type_name -> dlm.v1.Lease
-	35, // 48: dlm.v1.Step.release:type_name -> dlm.v1.Lease
-	35, // 49: dlm.v1.Step.downgrade:type_name -> dlm.v1.Lease
-	35, // 50: dlm.v1.StepResult.leases:type_name -> dlm.v1.Lease
-	20, // 51: dlm.v1.StepResult.error:type_name -> dlm.v1.Error
-	57, // 52: dlm.v1.Claim.ttl:type_name -> google.protobuf.Duration
-	0,  // 53: dlm.v1.Claim.mode:type_name -> dlm.v1.Mode
-	33, // 54: dlm.v1.Claims.claims:type_name -> dlm.v1.Claim
-	57, // 55: dlm.v1.Lease.ttl:type_name -> google.protobuf.Duration
-	0,  // 56: dlm.v1.Lease.mode:type_name -> dlm.v1.Mode
-	57, // 57: dlm.v1.Lease.age:type_name -> google.protobuf.Duration
-	38, // 58: dlm.v1.ListenResponse.events:type_name -> dlm.v1.Event
-	2,  // 59: dlm.v1.Event.kind:type_name -> dlm.v1.Event.Kind
-	35, // 60: dlm.v1.Event.lease:type_name -> dlm.v1.Lease
-	20, // 61: dlm.v1.Event.error:type_name -> dlm.v1.Error
-	41, // 62: dlm.v1.CheckResponse.findings:type_name -> dlm.v1.Finding
-	44, // 63: dlm.v1.StatusResponse.members:type_name -> dlm.v1.Member
-	57, // 64: dlm.v1.StatusResponse.grants_paused:type_name -> google.protobuf.Duration
-	44, // 65: dlm.v1.AddMemberResponse.member:type_name -> dlm.v1.Member
-	57, // 66: dlm.v1.RestoreRequest.grant_delay:type_name -> google.protobuf.Duration
-	54, // 67: dlm.v1.RestoreRequest.source:type_name -> dlm.v1.BackupSource
-	57, // 68: dlm.v1.RestoreRequest.shorten_pause_to:type_name -> google.protobuf.Duration
-	57, // 69: dlm.v1.BackupSource.longest_lease:type_name -> google.protobuf.Duration
-	58, // 70: dlm.v1.BackupSource.taken:type_name -> google.protobuf.Timestamp
-	57, // 71: dlm.v1.RestoreResponse.grant_delay:type_name -> google.protobuf.Duration
-	57, // 72: dlm.v1.RestoreResponse.grants_paused:type_name -> google.protobuf.Duration
-	57, // 73: dlm.v1.RestoreResponse.paused_before:type_name -> google.protobuf.Duration
-	3,  // 74: dlm.v1.LockService.TryLock:input_type -> dlm.v1.TryLockRequest
-	5,  // 75: dlm.v1.LockService.Acquire:input_type -> dlm.v1.AcquireRequest
-	7,  // 76: dlm.v1.LockService.Extend:input_type -> dlm.v1.ExtendRequest
-	9,  // 77: dlm.v1.LockService.Release:input_type -> dlm.v1.ReleaseRequest
-	11, // 78: dlm.v1.LockService.Get:input_type -> dlm.v1.GetRequest
-	13, // 79: dlm.v1.LockService.List:input_type -> dlm.v1.ListRequest
-	15, // 80: dlm.v1.LockService.ForceRelease:input_type -> dlm.v1.ForceReleaseRequest
-	26, // 81: dlm.v1.DriverService.Info:input_type -> dlm.v1.InfoRequest
-	29, // 82: dlm.v1.DriverService.Batch:input_type -> dlm.v1.BatchRequest
-	36, // 83: dlm.v1.DriverService.Listen:input_type -> dlm.v1.ListenRequest
-	39, // 84: dlm.v1.DriverService.Check:input_type -> dlm.v1.CheckRequest
-	42, // 85: dlm.v1.ClusterService.Status:input_type -> dlm.v1.StatusRequest
-	45, // 86: dlm.v1.ClusterService.AddMember:input_type -> dlm.v1.AddMemberRequest
-	47, // 87: dlm.v1.ClusterService.RemoveMember:input_type -> dlm.v1.RemoveMemberRequest
-	49, // 88: dlm.v1.ClusterService.TransferLeadership:input_type -> dlm.v1.TransferLeadershipRequest
-	51, // 89: dlm.v1.ClusterService.Snapshot:input_type -> dlm.v1.SnapshotRequest
-	53, // 90: dlm.v1.ClusterService.Restore:input_type -> dlm.v1.RestoreRequest
-	4,  // 91: dlm.v1.LockService.TryLock:output_type -> dlm.v1.TryLockResponse
-	6,  // 92: dlm.v1.LockService.Acquire:output_type -> dlm.v1.AcquireResponse
-	8,  // 93: dlm.v1.LockService.Extend:output_type -> dlm.v1.ExtendResponse
-	10, // 94: dlm.v1.LockService.Release:output_type -> dlm.v1.ReleaseResponse
-	12, // 95: dlm.v1.LockService.Get:output_type -> dlm.v1.GetResponse
-	14, // 96: dlm.v1.LockService.List:output_type -> dlm.v1.ListResponse
-	16, // 97: dlm.v1.LockService.ForceRelease:output_type -> dlm.v1.ForceReleaseResponse
-	27, // 98: dlm.v1.DriverService.Info:output_type -> dlm.v1.InfoResponse
-	30, // 99: dlm.v1.DriverService.Batch:output_type -> dlm.v1.BatchResponse
-	37, // 100: dlm.v1.DriverService.Listen:output_type -> dlm.v1.ListenResponse
-	40, // 101: dlm.v1.DriverService.Check:output_type -> dlm.v1.CheckResponse
-	43, // 102: dlm.v1.ClusterService.Status:output_type -> dlm.v1.StatusResponse
-	46, // 103: dlm.v1.ClusterService.AddMember:output_type -> dlm.v1.AddMemberResponse
-	48, // 104: dlm.v1.ClusterService.RemoveMember:output_type -> dlm.v1.RemoveMemberResponse
-	50, // 105: dlm.v1.ClusterService.TransferLeadership:output_type -> dlm.v1.TransferLeadershipResponse
-	52, // 106: dlm.v1.ClusterService.Snapshot:output_type -> dlm.v1.SnapshotResponse
-	55, // 107: dlm.v1.ClusterService.Restore:output_type -> dlm.v1.RestoreResponse
-	91, // [91:108] is the sub-list for method output_type
-	74, // [74:91] is the sub-list for method input_type
-	74, // [74:74] is the sub-list for extension type_name
-	74, // [74:74] is the sub-list for extension extendee
-	0,  // [0:74] is the sub-list for field type_name
+	59, // 6: dlm.v1.AcquireRequest.wait:type_name -> google.protobuf.Duration
+	59, // 7: dlm.v1.AcquireResponse.ttl:type_name -> google.protobuf.Duration
+	59, // 8: dlm.v1.AcquireResponse.valid_for:type_name -> google.protobuf.Duration
+	59, // 9: dlm.v1.ExtendRequest.ttl:type_name -> google.protobuf.Duration
+	8,  // 10: dlm.v1.ExtendRequest.locks:type_name -> dlm.v1.Renewal
+	59, // 11: dlm.v1.Renewal.ttl:type_name -> google.protobuf.Duration
+	59, // 12: dlm.v1.ExtendResponse.ttl:type_name -> google.protobuf.Duration
+	59, // 13: dlm.v1.ExtendResponse.valid_for:type_name -> google.protobuf.Duration
+	10, // 14: dlm.v1.ExtendResponse.results:type_name -> dlm.v1.RenewalResult
+	59, // 15: dlm.v1.RenewalResult.ttl:type_name -> google.protobuf.Duration
+	59, // 16: dlm.v1.RenewalResult.valid_for:type_name -> google.protobuf.Duration
+	22, // 17: dlm.v1.RenewalResult.error:type_name -> dlm.v1.Error
+	19, // 18: dlm.v1.GetResponse.lock:type_name -> dlm.v1.KeyInfo
+	19, // 19: dlm.v1.ListResponse.locks:type_name -> dlm.v1.KeyInfo
+	27, // 20: dlm.v1.ForceReleaseRequest.deadline:type_name -> dlm.v1.NodeTime
+	27, // 21: dlm.v1.ForceReleaseRequest.other_deadlines:type_name -> dlm.v1.NodeTime
+	20, // 22: dlm.v1.ForceReleaseResponse.removed:type_name -> dlm.v1.Holder
+	20, // 23: dlm.v1.KeyInfo.holders:type_name -> dlm.v1.Holder
+	21, // 24: dlm.v1.KeyInfo.waiters:type_name -> dlm.v1.Waiter
+	0,  // 25: dlm.v1.Holder.mode:type_name -> dlm.v1.Mode
+	59, // 26: dlm.v1.Holder.ttl:type_name -> google.protobuf.Duration
+	59, // 27: dlm.v1.Holder.held:type_name -> google.protobuf.Duration
+	59, // 28: dlm.v1.Holder.remaining:type_name -> google.protobuf.Duration
+	0,  // 29: dlm.v1.Waiter.mode:type_name -> dlm.v1.Mode
+	59, // 30: dlm.v1.Waiter.waiting:type_name -> google.protobuf.Duration
+	1,  // 31: dlm.v1.Error.reason:type_name -> dlm.v1.Reason
+	23, // 32: dlm.v1.Error.held:type_name -> dlm.v1.Held
+	24, // 33: dlm.v1.Error.lost:type_name -> dlm.v1.Lost
+	25, // 34: dlm.v1.Error.permits_mismatch:type_name -> dlm.v1.PermitsMismatch
+	26, // 35: dlm.v1.Error.deadlock:type_name -> dlm.v1.Deadlock
+	20, // 36: dlm.v1.Error.removed:type_name -> dlm.v1.Holder
+	59, // 37: dlm.v1.Held.remaining:type_name -> google.protobuf.Duration
+	59, // 38: dlm.v1.Held.resume_within:type_name -> google.protobuf.Duration
+	58, // 39: dlm.v1.Deadlock.cycle:type_name -> dlm.v1.Deadlock.Wait
+	59, // 40: dlm.v1.NodeTime.uptime:type_name -> google.protobuf.Duration
+	30, // 41: dlm.v1.InfoResponse.properties:type_name -> dlm.v1.Properties
+	27, // 42: dlm.v1.InfoResponse.now:type_name -> dlm.v1.NodeTime
+	59, // 43: dlm.v1.Properties.min_ttl:type_name -> google.protobuf.Duration
+	59, // 44: dlm.v1.Properties.liveness_window:type_name -> google.protobuf.Duration
+	59, // 45: dlm.v1.Properties.poll_interval:type_name -> google.protobuf.Duration
+	33, // 46: dlm.v1.BatchRequest.steps:type_name -> dlm.v1.Step
+	27, // 47: dlm.v1.BatchRequest.deadline:type_name -> dlm.v1.NodeTime
+	59, // 48: dlm.v1.BatchRequest.liveness_window:type_name -> google.protobuf.Duration
+	27, // 49: dlm.v1.BatchRequest.other_deadlines:type_name -> dlm.v1.NodeTime
+	34, // 50: dlm.v1.BatchResponse.results:type_name -> dlm.v1.StepResult
+	27, // 51: dlm.v1.BatchResponse.now:type_name -> dlm.v1.NodeTime
+	35, // 52: dlm.v1.Step.acquire:type_name -> dlm.v1.Claim
+	36, // 53: dlm.v1.Step.acquire_all:type_name -> dlm.v1.Claims
+	37, // 54: dlm.v1.Step.extend:type_name -> dlm.v1.Lease
+	37, // 55: dlm.v1.Step.release:type_name -> dlm.v1.Lease
+	37, // 56: dlm.v1.Step.downgrade:type_name -> dlm.v1.Lease
+	37, // 57: dlm.v1.StepResult.leases:type_name -> dlm.v1.Lease
+	22, // 58: dlm.v1.StepResult.error:type_name -> dlm.v1.Error
+	59, // 59: dlm.v1.Claim.ttl:type_name -> google.protobuf.Duration
+	0,  // 60: dlm.v1.Claim.mode:type_name -> dlm.v1.Mode
+	35, // 61: dlm.v1.Claims.claims:type_name -> dlm.v1.Claim
+	59, // 62: dlm.v1.Lease.ttl:type_name -> google.protobuf.Duration
+	0,  // 63: dlm.v1.Lease.mode:type_name -> dlm.v1.Mode
+	59, // 64: dlm.v1.Lease.age:type_name -> google.protobuf.Duration
+	40, // 65: dlm.v1.ListenResponse.events:type_name -> dlm.v1.Event
+	2,  // 66: dlm.v1.Event.kind:type_name -> dlm.v1.Event.Kind
+	37, // 67: dlm.v1.Event.lease:type_name -> dlm.v1.Lease
+	22, // 68: dlm.v1.Event.error:type_name -> dlm.v1.Error
+	43, // 69: dlm.v1.CheckResponse.findings:type_name -> dlm.v1.Finding
+	46, // 70: dlm.v1.StatusResponse.members:type_name -> dlm.v1.Member
+	59, // 71: dlm.v1.StatusResponse.grants_paused:type_name -> google.protobuf.Duration
+	46, // 72: dlm.v1.AddMemberResponse.member:type_name -> dlm.v1.Member
+	59, // 73: dlm.v1.RestoreRequest.grant_delay:type_name -> google.protobuf.Duration
+	56, // 74: dlm.v1.RestoreRequest.source:type_name -> dlm.v1.BackupSource
+	59, // 75: dlm.v1.RestoreRequest.shorten_pause_to:type_name -> google.protobuf.Duration
+	59, // 76: dlm.v1.BackupSource.longest_lease:type_name -> google.protobuf.Duration
+	60, // 77: dlm.v1.BackupSource.taken:type_name -> google.protobuf.Timestamp
+	59, // 78: dlm.v1.RestoreResponse.grant_delay:type_name -> google.protobuf.Duration
+	59, // 79: dlm.v1.RestoreResponse.grants_paused:type_name -> google.protobuf.Duration
+	59, // 80: dlm.v1.RestoreResponse.paused_before:type_name -> google.protobuf.Duration
+	3,  // 81: dlm.v1.LockService.TryLock:input_type -> dlm.v1.TryLockRequest
+	5,  // 82: dlm.v1.LockService.Acquire:input_type -> dlm.v1.AcquireRequest
+	7,  // 83: dlm.v1.LockService.Extend:input_type -> dlm.v1.ExtendRequest
+	11, // 84: dlm.v1.LockService.Release:input_type -> dlm.v1.ReleaseRequest
+	13, // 85: dlm.v1.LockService.Get:input_type -> dlm.v1.GetRequest
+	15, // 86: dlm.v1.LockService.List:input_type -> dlm.v1.ListRequest
+	17, // 87: dlm.v1.LockService.ForceRelease:input_type -> dlm.v1.ForceReleaseRequest
+	28, // 88: dlm.v1.DriverService.Info:input_type -> dlm.v1.InfoRequest
+	31, // 89: dlm.v1.DriverService.Batch:input_type -> dlm.v1.BatchRequest
+	38, // 90: dlm.v1.DriverService.Listen:input_type -> dlm.v1.ListenRequest
+	41, // 91: dlm.v1.DriverService.Check:input_type -> dlm.v1.CheckRequest
+	44, // 92: dlm.v1.ClusterService.Status:input_type -> dlm.v1.StatusRequest
+	47, // 93: dlm.v1.ClusterService.AddMember:input_type -> dlm.v1.AddMemberRequest
+	49, // 94: dlm.v1.ClusterService.RemoveMember:input_type -> dlm.v1.RemoveMemberRequest
+	51, // 95: dlm.v1.ClusterService.TransferLeadership:input_type -> dlm.v1.TransferLeadershipRequest
+	53, // 96: dlm.v1.ClusterService.Snapshot:input_type -> dlm.v1.SnapshotRequest
+	55, // 97: dlm.v1.ClusterService.Restore:input_type -> dlm.v1.RestoreRequest
+	4,  // 98: dlm.v1.LockService.TryLock:output_type -> dlm.v1.TryLockResponse
+	6,  // 99: dlm.v1.LockService.Acquire:output_type -> dlm.v1.AcquireResponse
+	9,  // 100: dlm.v1.LockService.Extend:output_type -> dlm.v1.ExtendResponse
+	12, // 101: dlm.v1.LockService.Release:output_type -> dlm.v1.ReleaseResponse
+	14, // 102: dlm.v1.LockService.Get:output_type -> dlm.v1.GetResponse
+	16, // 103: dlm.v1.LockService.List:output_type -> dlm.v1.ListResponse
+	18, // 104: dlm.v1.LockService.ForceRelease:output_type -> dlm.v1.ForceReleaseResponse
+	29, // 105: dlm.v1.DriverService.Info:output_type -> dlm.v1.InfoResponse
+	32, // 106: dlm.v1.DriverService.Batch:output_type -> dlm.v1.BatchResponse
+	39, // 107: dlm.v1.DriverService.Listen:output_type -> dlm.v1.ListenResponse
+	42, // 108: dlm.v1.DriverService.Check:output_type -> dlm.v1.CheckResponse
+	45, // 109: dlm.v1.ClusterService.Status:output_type -> dlm.v1.StatusResponse
+	48, // 110: dlm.v1.ClusterService.AddMember:output_type -> dlm.v1.AddMemberResponse
+	50, // 111: dlm.v1.ClusterService.RemoveMember:output_type -> dlm.v1.RemoveMemberResponse
+	52, // 112: dlm.v1.ClusterService.TransferLeadership:output_type -> dlm.v1.TransferLeadershipResponse
+	54, // 113: dlm.v1.ClusterService.Snapshot:output_type -> dlm.v1.SnapshotResponse
+	57, // 114: dlm.v1.ClusterService.Restore:output_type -> dlm.v1.RestoreResponse
+	98, // [98:115] is the sub-list for method output_type
+	81, // [81:98] is the sub-list for method input_type
+	81, // [81:81] is the sub-list for extension type_name
+	81, // [81:81] is the sub-list for extension extendee
+	0,  // [0:81] is the sub-list for field type_name
 }
 
 func init() { file_dlm_v1_dlm_proto_init() }
@@ -4258,13 +4508,15 @@ func file_dlm_v1_dlm_proto_init() {
 	if File_dlm_v1_dlm_proto != nil {
 		return
 	}
-	file_dlm_v1_dlm_proto_msgTypes[17].OneofWrappers = []any{
+	file_dlm_v1_dlm_proto_msgTypes[1].OneofWrappers = []any{}
+	file_dlm_v1_dlm_proto_msgTypes[3].OneofWrappers = []any{}
+	file_dlm_v1_dlm_proto_msgTypes[19].OneofWrappers = []any{
 		(*Error_Held)(nil),
 		(*Error_Lost)(nil),
 		(*Error_PermitsMismatch)(nil),
 		(*Error_Deadlock)(nil),
 	}
-	file_dlm_v1_dlm_proto_msgTypes[28].OneofWrappers = []any{
+	file_dlm_v1_dlm_proto_msgTypes[30].OneofWrappers = []any{
 		(*Step_Acquire)(nil),
 		(*Step_AcquireAll)(nil),
 		(*Step_Extend)(nil),
@@ -4277,7 +4529,7 @@ func file_dlm_v1_dlm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dlm_v1_dlm_proto_rawDesc), len(file_dlm_v1_dlm_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   54,
+			NumMessages:   56,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

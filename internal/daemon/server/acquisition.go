@@ -3,9 +3,12 @@ package server
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net"
+	"sync"
 	"time"
 
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
@@ -31,8 +34,8 @@ type acquisition struct {
 	stored    bool      // the store may have a ticket or a grant
 }
 
-// run returns a lease, or withdraws the request. That is safe even after a grant,
-// as the caller has not learned of it.
+// run serves a request without an id. It returns a lease, or withdraws the request.
+// That is safe even after a grant, as the caller has not learned of it.
 func (a *acquisition) run(ctx context.Context) (driver.Lease, error) {
 	acquire := a.attempt
 	if a.req.Enqueue {
@@ -42,10 +45,8 @@ func (a *acquisition) run(ctx context.Context) (driver.Lease, error) {
 	if err = cmp.Or(err, ctx.Err()); err == nil || !a.stored {
 		return lease, err
 	}
-	ctx, cancel := detach(ctx)
-	defer cancel()
-	if failure := a.store.release(ctx, driver.Lease{Key: a.req.Key, Owner: a.req.Owner, TTL: a.req.TTL, Mode: a.req.Mode}); failure != nil {
-		return driver.Lease{}, fmt.Errorf("%s; the request could not be withdrawn and will expire: %s", err.Error(), failure.Error())
+	if failure := a.withdraw(ctx, driver.Lease{Key: a.req.Key, Owner: a.req.Owner, TTL: a.req.TTL, Mode: a.req.Mode}); failure != nil {
+		return driver.Lease{}, fmt.Errorf("%s; the request could not be withdrawn yet: %s", err.Error(), failure.Error())
 	}
 	return driver.Lease{}, err
 }
@@ -64,24 +65,50 @@ func (a *acquisition) attempt(ctx context.Context) (driver.Lease, error) {
 	return lease, err
 }
 
-// wait repeats the request after each event, which confirms a hand-over for the
-// full TTL. It tolerates store failures for one liveness window.
+// wait keeps the ticket alive for as long as the connection is. It tolerates store
+// failures for one liveness window.
 func (a *acquisition) wait(ctx context.Context) (driver.Lease, error) {
+	window, responded := a.store.props.LivenessWindow, time.Now()
+	probe := sync.OnceFunc(func() { probeCaller(exchangeOf(ctx).conn, window) })
+	return a.repeat(ctx, func(err error) bool {
+		probe()
+		if errors.Is(err, driver.ErrHeld) {
+			responded = time.Now()
+			return true
+		}
+		return apiconv.ReasonOf(err) == dlmv1.Reason_REASON_UNAVAILABLE && time.Since(responded) <= window
+	})
+}
+
+// probeCaller makes TCP close the connection of a caller that has been unreachable for
+// about the window. With Go's defaults, that takes 150 s.
+func probeCaller(conn net.Conn, window time.Duration) {
+	if secured, ok := conn.(*tls.Conn); ok {
+		conn = secured.NetConn()
+	}
+	if tcp, ok := conn.(*net.TCPConn); ok {
+		window = min(window, time.Minute)
+		// This fails only on a closed connection.
+		_ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: window / 2, Interval: window / 10, Count: 5})
+	}
+}
+
+// repeat attempts the request after each event, which confirms a hand-over, and
+// polls. It stops when the wait is over, or again rejects the error of an attempt.
+func (a *acquisition) repeat(ctx context.Context, again func(error) bool) (driver.Lease, error) {
 	ctx, cancel := a.interruptible(ctx)
 	defer cancel()
 	sub, unsubscribe := a.hub.subscribe(access.FromContext(ctx).Bind(a.req.Manager))
 	defer unsubscribe()
-	for responded := time.Now(); ; {
+	for {
 		a.hub.take(sub)
 		lease, err := a.attempt(ctx)
-		if err == nil || !time.Now().Before(a.giveUp) {
+		if err == nil || !again(err) || !time.Now().Before(a.giveUp) {
 			return lease, err
 		}
 		pause := retryPause
 		if held, ok := errors.AsType[*driver.HeldError](err); ok {
-			responded, pause = time.Now(), a.pollPause(held)
-		} else if apiconv.ReasonOf(err) != dlmv1.Reason_REASON_UNAVAILABLE || time.Since(responded) > a.store.props.LivenessWindow {
-			return driver.Lease{}, err
+			pause = a.pollPause(held)
 		}
 		select {
 		case <-ctx.Done():

@@ -8,6 +8,8 @@ import (
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
+
+	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 )
 
 // strictJSON is a Connect codec that refuses unknown fields: a misspelt "token"
@@ -17,7 +19,8 @@ type strictJSON string
 func (c strictJSON) Name() string { return string(c) }
 
 func (strictJSON) Marshal(message any) ([]byte, error) {
-	return protojson.MarshalOptions{EmitDefaultValues: true}.Marshal(message.(proto.Message))
+	_, renewal := message.(*dlmv1.ExtendResponse) // that of one lock has no empty "results"
+	return protojson.MarshalOptions{EmitDefaultValues: !renewal}.Marshal(message.(proto.Message))
 }
 
 func (strictJSON) Unmarshal(data []byte, message any) error {

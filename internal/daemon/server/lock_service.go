@@ -3,7 +3,7 @@ package server
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -28,24 +28,30 @@ func validity(waited time.Duration, lease driver.Lease) *durationpb.Duration {
 }
 
 func (s lockService) TryLock(ctx context.Context, req *dlmv1.TryLockRequest) (*dlmv1.TryLockResponse, error) {
-	res, err := s.Acquire(ctx, &dlmv1.AcquireRequest{
-		Key: req.Key, Ttl: req.Ttl, Mode: req.Mode, Permits: req.Permits, Label: req.Label, Wait: durationpb.New(0),
-	})
+	res, err := s.acquire(ctx, &dlmv1.AcquireRequest{
+		Key: req.Key, Ttl: req.Ttl, Mode: req.Mode, Permits: req.Permits, Label: req.Label, RequestId: req.RequestId, Wait: durationpb.New(0),
+	}, (*acquisition).runAndConfirm)
 	if err != nil {
 		return nil, err
 	}
-	return &dlmv1.TryLockResponse{Key: res.Key, Owner: res.Owner, Token: res.Token, Ttl: res.Ttl, ValidFor: res.ValidFor}, nil
+	return &dlmv1.TryLockResponse{Key: res.Key, Owner: res.Owner, Token: res.Token, Ttl: res.Ttl, ValidFor: res.ValidFor, RequestId: res.RequestId}, nil
 }
 
 func (s lockService) Acquire(ctx context.Context, req *dlmv1.AcquireRequest) (*dlmv1.AcquireResponse, error) {
-	arrived, wait := time.Now(), s.cfg.Limits.MaxWait
-	if req.Wait != nil {
-		wait = req.Wait.AsDuration()
+	return s.acquire(ctx, req, (*acquisition).runResumable)
+}
+
+// acquire serves TryLock and Acquire, which differ in how they run a request that has an id.
+func (s lockService) acquire(
+	ctx context.Context, req *dlmv1.AcquireRequest, runWithID func(*acquisition, context.Context) (driver.Lease, error),
+) (*dlmv1.AcquireResponse, error) {
+	arrived := time.Now()
+	wait, err := s.waitOf(req)
+	if err != nil {
+		return nil, err
 	}
-	if wait < 0 || wait > s.cfg.Limits.MaxWait {
-		return nil, apiconv.Invalidf("wait is %v, must be between 0s and %v (the server's max-wait)", wait, s.cfg.Limits.MaxWait)
-	}
-	if err := checkName("label", req.Label, maxLabelLen); err != nil {
+	owner, err := ownerOf(access.FromContext(ctx), req.Key, req.Label, req.RequestId)
+	if err != nil {
 		return nil, err
 	}
 	if wait == 0 {
@@ -55,41 +61,86 @@ func (s lockService) Acquire(ctx context.Context, req *dlmv1.AcquireRequest) (*d
 		}
 		defer tries.Release(1)
 	}
-	// Callers cannot choose the owner: two that chose the same would both hold the key.
-	owner := cmp.Or(req.Label, access.FromContext(ctx).Name) + "/" + rand.Text()
-	a := acquisition{Server: s.Server, giveUp: arrived.Add(wait), req: driver.Request{
-		Key: req.Key, Owner: owner, Manager: rand.Text(), TTL: req.Ttl.AsDuration(), Mode: apiconv.DecodeMode(req.Mode),
+	// With the owner as the manager, a repeated call takes over the events.
+	a := &acquisition{Server: s.Server, giveUp: arrived.Add(wait), req: driver.Request{
+		Key: req.Key, Owner: owner, Manager: owner, TTL: req.Ttl.AsDuration(), Mode: apiconv.DecodeMode(req.Mode),
 		Limit: int(cmp.Or(req.Permits, 1)), Enqueue: wait > 0,
 	}}
-	lease, err := a.run(ctx)
+	run, id := (*acquisition).run, (*string)(nil)
+	if req.RequestId != "" {
+		run, id = runWithID, &req.RequestId
+	}
+	lease, err := run(a, ctx)
 	if err != nil {
 		return nil, err
 	}
 	return &dlmv1.AcquireResponse{
 		Key: lease.Key, Owner: lease.Owner, Token: lease.Token, Ttl: durationpb.New(lease.TTL),
-		ValidFor: validity(a.attempted.Sub(arrived), lease),
+		ValidFor: validity(a.attempted.Sub(arrived), lease), RequestId: id,
 	}, nil
 }
 
-func (s lockService) Extend(ctx context.Context, req *dlmv1.ExtendRequest) (*dlmv1.ExtendResponse, error) {
-	if req.Token == 0 {
-		return nil, errNoToken
+// waitOf returns how long this call may wait.
+func (s lockService) waitOf(req *dlmv1.AcquireRequest) (time.Duration, error) {
+	wait, limit := s.cfg.Limits.MaxWait, s.cfg.Limits.MaxWait
+	if req.Wait != nil {
+		wait = req.Wait.AsDuration()
 	}
+	if req.RequestId != "" {
+		wait = min(wait, limit, s.store.props.LivenessWindow/4, maxResumableWait)
+	}
+	if wait < 0 || wait > limit {
+		return 0, apiconv.Invalidf("wait is %v, must be between 0s and %v (the server's max-wait)", wait, limit)
+	}
+	return wait, nil
+}
+
+func (s lockService) Extend(ctx context.Context, req *dlmv1.ExtendRequest) (*dlmv1.ExtendResponse, error) {
+	switch {
+	case len(req.Locks) == 0:
+		batch := s.extend(ctx, &dlmv1.Renewal{Key: req.Key, Owner: req.Owner, Token: req.Token, Ttl: req.Ttl})
+		return &dlmv1.ExtendResponse{Ttl: durationpb.New(batch[0].Lease.TTL), ValidFor: validity(0, batch[0].Lease)}, batch[0].Err
+	case len(req.Locks) > apiconv.MaxSteps:
+		return nil, apiconv.Invalidf("locks has %d entries, must have at most %d", len(req.Locks), apiconv.MaxSteps)
+	case req.Key != "" || req.Owner != "" || req.Token != 0 || req.Ttl != nil:
+		return nil, apiconv.Invalidf("with locks, key, owner, token and ttl belong in its entries")
+	}
+	return &dlmv1.ExtendResponse{Results: apiconv.Map(s.extend(ctx, req.Locks...), func(r driver.Renewal) *dlmv1.RenewalResult {
+		if r.Err != nil {
+			return &dlmv1.RenewalResult{Error: apiconv.EncodeError(r.Err)}
+		}
+		return &dlmv1.RenewalResult{Ttl: durationpb.New(r.Lease.TTL), ValidFor: validity(0, r.Lease)}
+	})}, nil
+}
+
+// extend returns a result for each lock.
+func (s lockService) extend(ctx context.Context, locks ...*dlmv1.Renewal) []driver.Renewal {
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
 	holds := exchangeOf(ctx).budget.singleHolds
 	if holds.Acquire(ctx, 1) != nil {
-		return nil, errNoRoom
+		return slices.Repeat([]driver.Renewal{{Err: errNoRoom}}, len(locks))
 	}
 	defer holds.Release(1)
-	batch := []driver.Renewal{{Lease: driver.Lease{Key: req.Key, Owner: req.Owner, Token: req.Token, TTL: req.Ttl.AsDuration()}}}
+	var batch []driver.Renewal
+	for _, l := range locks {
+		if l.Token != 0 {
+			batch = append(batch, driver.Renewal{Lease: driver.Lease{Key: l.Key, Owner: l.Owner, Token: l.Token, TTL: l.Ttl.AsDuration()}})
+		}
+	}
 	s.store.extend(ctx, batch)
-	return &dlmv1.ExtendResponse{Ttl: durationpb.New(batch[0].Lease.TTL), ValidFor: validity(0, batch[0].Lease)}, batch[0].Err
+	for i, l := range locks {
+		if l.Token == 0 {
+			batch = slices.Insert(batch, i, driver.Renewal{Err: errNoToken})
+		}
+	}
+	return batch
 }
 
 func (s lockService) Release(ctx context.Context, req *dlmv1.ReleaseRequest) (*dlmv1.ReleaseResponse, error) {
-	if req.Token == 0 {
-		return nil, errNoToken
+	lease, err := leaseToRelease(access.FromContext(ctx), req)
+	if err != nil {
+		return nil, err
 	}
 	ctx, cancel := detach(ctx)
 	defer cancel()
@@ -98,7 +149,21 @@ func (s lockService) Release(ctx context.Context, req *dlmv1.ReleaseRequest) (*d
 		return nil, errNoRoom
 	}
 	defer holds.Release(1)
-	return &dlmv1.ReleaseResponse{}, s.store.release(ctx, driver.Lease{Key: req.Key, Owner: req.Owner, Token: req.Token})
+	return &dlmv1.ReleaseResponse{}, s.store.release(ctx, lease)
+}
+
+// leaseToRelease returns a lease without a token for a withdrawal.
+func leaseToRelease(client *access.Client, req *dlmv1.ReleaseRequest) (driver.Lease, error) {
+	switch byID := req.RequestId != ""; {
+	case byID && (req.Owner != "" || req.Token != 0), !byID && req.Label != "":
+		return driver.Lease{}, apiconv.Invalidf("give either owner and token, or request_id and its label")
+	case byID:
+		owner, err := ownerOf(client, req.Key, req.Label, req.RequestId)
+		return driver.Lease{Key: req.Key, Owner: owner}, err
+	case req.Token == 0:
+		return driver.Lease{}, errNoToken
+	}
+	return driver.Lease{Key: req.Key, Owner: req.Owner, Token: req.Token}, nil
 }
 
 func (s lockService) Get(ctx context.Context, req *dlmv1.GetRequest) (*dlmv1.GetResponse, error) {

@@ -16,6 +16,7 @@ type metrics struct {
 	operations *prometheus.CounterVec
 	duration   *prometheus.HistogramVec
 	rejected   *prometheus.CounterVec
+	abandoned  prometheus.Counter
 }
 
 func newMetrics(registry prometheus.Registerer, claims *ledger, connections *atomic.Int64) *metrics {
@@ -37,6 +38,9 @@ func newMetrics(registry prometheus.Registerer, claims *ledger, connections *ato
 		rejected: factory.NewCounterVec(prometheus.CounterOpts{
 			Name: "dlm_server_rejected_total", Help: "Requests and connections rejected before they were read.",
 		}, []string{"reason"}),
+		abandoned: factory.NewCounter(prometheus.CounterOpts{
+			Name: "dlm_server_abandoned_withdrawals_total", Help: "Failed acquisitions that could not be withdrawn, and may hold their key for one TTL.",
+		}),
 	}
 }
 

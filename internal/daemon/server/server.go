@@ -90,6 +90,7 @@ type Server struct {
 	budgets     budgets
 	connections atomic.Int64
 	probes      singleflight.Group
+	withdrawals chan withdrawal // to retry
 
 	serving context.Context // ends when the drain begins
 	drain   context.CancelFunc
@@ -103,6 +104,7 @@ func New(cfg Config) (*Server, error) {
 	}
 	s := NewWithoutAPI(cfg)
 	s.routes()
+	s.startWithdrawals()
 	if notifier, ok := driver.As[driver.Notifier](cfg.Backend); ok {
 		s.tasks.Go(func() { s.hub.run(s.serving, notifier, cfg.Logger) })
 	}

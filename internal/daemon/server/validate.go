@@ -17,6 +17,9 @@ import (
 const (
 	maxToken    = 1<<53 - 1
 	maxLabelLen = 128
+
+	// Short ids, such as counters, would collide between processes.
+	minRequestIDLen, maxRequestIDLen = 16, 128
 )
 
 func (s *store) checkRequest(client *access.Client, req driver.Request) error {
@@ -53,6 +56,14 @@ func checkName(field, value string, maxLen int) error {
 		return apiconv.Invalidf("%s must not have spaces or control characters", field)
 	}
 	return apiconv.CheckText(field, value, maxLen)
+}
+
+func checkRequestID(id string) error {
+	if len(id) < minRequestIDLen {
+		return apiconv.Invalidf("request_id has %d bytes, must have at least %d; use a new random value, such as a UUID, for each acquisition",
+			len(id), minRequestIDLen)
+	}
+	return checkName("request_id", id, maxRequestIDLen)
 }
 
 func checkToken(token int64) error {

@@ -84,10 +84,13 @@ type LockServiceClient interface {
 	// TryLock acquires a key, or fails with ABORTED if it is held or has waiters.
 	TryLock(context.Context, *v1.TryLockRequest) (*v1.TryLockResponse, error)
 	// Acquire waits in the key's queue. It fails with ABORTED when the wait is over.
+	// With a request_id, the caller then keeps its place and calls again.
 	Acquire(context.Context, *v1.AcquireRequest) (*v1.AcquireResponse, error)
-	// Extend renews a lock, or fails with FAILED_PRECONDITION if it is lost.
+	// Extend renews a lock, or fails with FAILED_PRECONDITION if it is lost. It also
+	// renews a list of locks, with a result for each.
 	Extend(context.Context, *v1.ExtendRequest) (*v1.ExtendResponse, error)
-	// Release frees a lock, or fails with FAILED_PRECONDITION if it is lost.
+	// Release frees a lock, or fails with FAILED_PRECONDITION if it is lost. It also
+	// withdraws a request by its request_id.
 	Release(context.Context, *v1.ReleaseRequest) (*v1.ReleaseResponse, error)
 	// Get describes one key.
 	Get(context.Context, *v1.GetRequest) (*v1.GetResponse, error)
@@ -232,10 +235,13 @@ type LockServiceHandler interface {
 	// TryLock acquires a key, or fails with ABORTED if it is held or has waiters.
 	TryLock(context.Context, *v1.TryLockRequest) (*v1.TryLockResponse, error)
 	// Acquire waits in the key's queue. It fails with ABORTED when the wait is over.
+	// With a request_id, the caller then keeps its place and calls again.
 	Acquire(context.Context, *v1.AcquireRequest) (*v1.AcquireResponse, error)
-	// Extend renews a lock, or fails with FAILED_PRECONDITION if it is lost.
+	// Extend renews a lock, or fails with FAILED_PRECONDITION if it is lost. It also
+	// renews a list of locks, with a result for each.
 	Extend(context.Context, *v1.ExtendRequest) (*v1.ExtendResponse, error)
-	// Release frees a lock, or fails with FAILED_PRECONDITION if it is lost.
+	// Release frees a lock, or fails with FAILED_PRECONDITION if it is lost. It also
+	// withdraws a request by its request_id.
 	Release(context.Context, *v1.ReleaseRequest) (*v1.ReleaseResponse, error)
 	// Get describes one key.
 	Get(context.Context, *v1.GetRequest) (*v1.GetResponse, error)
