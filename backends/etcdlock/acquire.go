@@ -24,7 +24,9 @@ type acquisition struct {
 	created *entry // the entry whose ticket this call created
 	// freeAt is a revision at which the lock had room for the request.
 	freeAt int64
-	lease  driver.Lease // the result
+	// checkedAt is Backend.checked for the lock, if the attempt counts its tickets.
+	checkedAt int64
+	lease     driver.Lease // the result
 }
 
 // Acquire implements [driver.Backend].
@@ -127,10 +129,12 @@ func (a *acquisition) poll(ctx context.Context) error {
 func (a *acquisition) decide(ctx context.Context, list []ticket, readAt int64) error {
 	b, e, place := a.b, a.e, lastPlace(list)
 	if place.Position == 0 {
+		b.setChecked(a.req.Key, place.Ticket, len(list))
 		return a.confirm(ctx)
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	delete(b.checked, a.req.Key) // the next request will probably wait too, which needs the list
 	if e.dropped || e.granted {
 		return errConflict // a watch event has overtaken the response
 	}

@@ -16,6 +16,9 @@ import (
 // create creates the ticket and reads the queue ahead of it, in one transaction.
 func (a *acquisition) create(ctx context.Context) error {
 	b := a.b
+	if err := a.prepareCount(ctx); err != nil {
+		return err
+	}
 	holding, waiting, err := a.sessions(ctx)
 	if err != nil {
 		return err
@@ -41,6 +44,9 @@ func (a *acquisition) create(ctx context.Context) error {
 	if !a.recordCreated(r.rev, s) {
 		return errConflict
 	}
+	if a.checkedAt != 0 {
+		return a.decideByCount(ctx, r)
+	}
 	ahead, err := parseTickets(b.opts.Prefix, r.kvs(0))
 	if err != nil {
 		return a.reject(ctx, err)
@@ -57,6 +63,11 @@ func (a *acquisition) sessions(ctx context.Context) (holding, waiting *session, 
 		return holding, holding, err
 	}
 	waiting, err = a.b.sessions.Get(ctx, class(a.waiterTTL()))
+	if a.checkedAt != 0 && a.req.Limit > 1 {
+		// Only the first ticket starts on the holder's lease, and the comparison
+		// that finds out reads all the others.
+		return waiting, waiting, err
+	}
 	return holding, waiting, err
 }
 
@@ -84,6 +95,9 @@ func (a *acquisition) createTxn(holding, waiting *session) txn {
 	} else if waiting != holding {
 		wait := a.e.put(req.TTL, waiting)
 		t.then = []clientv3.Op{list, clientv3.OpTxn([]clientv3.Cmp{free}, []clientv3.Op{put}, []clientv3.Op{wait})}
+	}
+	if a.checkedAt != 0 {
+		t.then = append(a.countOps(), t.then[1])
 	}
 	return t
 }

@@ -48,6 +48,7 @@ type Backend struct {
 	lostLeases []clientv3.LeaseID // the latest that ended with tickets
 	entries    map[entryID]*entry
 	slots      map[string]*slots // by lock key
+	checked    map[string]int64  // by lock key; see setChecked
 	dropping   map[ownedName]int // dropped entries that may still delete a ticket
 	purgedAt   int64             // revision of the latest such deletion
 	revision   int64             // the highest in any transaction or watch response
@@ -91,7 +92,7 @@ func newBackend(client *clientv3.Client, opts Options) *Backend {
 		client: client, opts: opts, name: rand.Text()[:nameLength], tasks: task.NewGroup(),
 		permitTries: flow.NewTurns(1), queueReads: flow.NewTurns(maxQueueReads), moveRenewals: flow.NewTurns(1),
 		entries: make(map[entryID]*entry), slots: make(map[string]*slots), dropping: make(map[ownedName]int),
-		listeners: make(map[string]*listener),
+		checked: make(map[string]int64), listeners: make(map[string]*listener),
 	}
 	b.transport = newTransport(client, b.tasks, opts.Prefix+sessionSection+"probe")
 	b.leases = pb.NewLeaseClient(b.transport)

@@ -52,6 +52,9 @@ type result struct {
 // kvs returns what an operation has read, which is nothing for a write.
 func (r result) kvs(op int) []*mvccpb.KeyValue { return r.responses[op].GetResponseRange().GetKvs() }
 
+// count returns how many keys are in the range of a read, whatever its filters.
+func (r result) count(op int) int64 { return r.responses[op].GetResponseRange().GetCount() }
+
 var errBadResponse = errors.New("the response does not match the request")
 
 func (t txn) result(resp *pb.TxnResponse, rev int64) (result, error) {
@@ -159,6 +162,7 @@ func (b *Backend) observeRevision(sent time.Time, before, rev int64) {
 		return
 	}
 	b.revision, b.purgedAt = rev, min(b.purgedAt, rev)
+	clear(b.checked)
 	for _, l := range b.listeners {
 		l.stop(errRevisionFell)
 	}
