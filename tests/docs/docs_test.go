@@ -17,6 +17,9 @@ func pages(t *testing.T) map[string]string {
 	t.Helper()
 	texts := make(map[string]string)
 	err := fs.WalkDir(repository, ".", func(name string, _ fs.DirEntry, err error) error {
+		if base := path.Base(name); base == "node_modules" || base == ".pytest_cache" {
+			return fs.SkipDir
+		}
 		if err != nil || path.Ext(name) != ".md" {
 			return err
 		}
