@@ -58,7 +58,13 @@ func (p *process) send(cmd command) {
 	_ = p.commands.Encode(cmd) // run reports an exit
 }
 
-func (p *process) signal(sig os.Signal) error { return p.cmd.Process.Signal(sig) }
+// signal also pauses and resumes the client's children, which may hold its locks.
+func (p *process) signal(sig os.Signal) error {
+	if err := p.cmd.Process.Signal(sig); err != nil || sig != pauseSignal && sig != resumeSignal {
+		return err
+	}
+	return signalGroup(p.cmd.Process, sig)
+}
 
 func (p *process) run(record func(Event)) error {
 	if err := p.forward(record); !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {

@@ -17,3 +17,5 @@ func machineClock() time.Duration { return 0 }
 func startInOwnGroup(*exec.Cmd) error {
 	return fmt.Errorf("client processes need a Unix system: %w", errors.ErrUnsupported)
 }
+
+func signalGroup(*os.Process, os.Signal) error { return errors.ErrUnsupported }

@@ -28,3 +28,8 @@ func startInOwnGroup(cmd *exec.Cmd) error {
 	cmd.SysProcAttr.Setpgid = true
 	return cmd.Start()
 }
+
+// signalGroup signals the group of a process that startInOwnGroup started.
+func signalGroup(p *os.Process, sig os.Signal) error {
+	return syscall.Kill(-p.Pid, sig.(syscall.Signal))
+}
