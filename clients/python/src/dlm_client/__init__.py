@@ -1,0 +1,40 @@
+"""Distributed locks, semaphores and leader election on the dlm daemon."""
+
+from ._async import AsyncClient, AsyncLock
+from ._errors import (
+    ClosedError,
+    DlmError,
+    HeldError,
+    InvalidError,
+    LostError,
+    PermissionDeniedError,
+    QuotaExceededError,
+    RateLimitedError,
+    UnauthenticatedError,
+    UnavailableError,
+    UnsupportedError,
+)
+from ._protocol import Holder, KeyInfo, Leader, Waiter
+from ._sync import Client, Lock
+
+__all__ = [
+    "AsyncClient",
+    "AsyncLock",
+    "Client",
+    "ClosedError",
+    "DlmError",
+    "HeldError",
+    "Holder",
+    "InvalidError",
+    "KeyInfo",
+    "Leader",
+    "Lock",
+    "LostError",
+    "PermissionDeniedError",
+    "QuotaExceededError",
+    "RateLimitedError",
+    "UnauthenticatedError",
+    "UnavailableError",
+    "UnsupportedError",
+    "Waiter",
+]

@@ -1,0 +1,174 @@
+"""The asyncio API."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from concurrent.futures import Future
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from functools import partial
+from typing import Self, TypeVar
+
+from ._base import BaseClient, BaseLock, note_loss
+from ._errors import LostError
+from ._lease import Lease
+from ._protocol import Claim, KeyInfo, Leader, leader
+from ._runner import Runner
+from ._session import Session
+
+T = TypeVar("T")
+
+
+async def _shielded(future: Future[T]) -> T:
+    """Wait for work that must go on if the caller is cancelled."""
+    return await asyncio.shield(asyncio.wrap_future(future))
+
+
+class _LossEvent(asyncio.Event):
+    """An event that reads the clock itself, so it is right even before its loop has run."""
+
+    def __init__(self, lease: Lease) -> None:
+        super().__init__()
+        self._lease = lease
+
+    def is_set(self) -> bool:
+        return self._lease.loss() is not None
+
+
+class AsyncLock(BaseLock):
+    """A lock that is renewed until it is released or lost. It belongs to the event loop that acquired it."""
+
+    lost: asyncio.Event
+    """Set when the lock is lost, but not when it is released."""
+
+    def __init__(self, runner: Runner, claim: Claim, block: object) -> None:
+        super().__init__(runner, claim, block)
+        self.lost = _LossEvent(self._lease)
+        self._loop = asyncio.get_running_loop()
+        self._timer: asyncio.TimerHandle | None = None
+        self._task: asyncio.Task[object] | None = None  # the one in the block
+        self._cancelled = False
+        self._lease.on_loss = self._notify
+
+    async def release(self) -> None:
+        """Release the lock, and raise LostError if it was lost. It can be called again."""
+        if loss := await self._leave():
+            raise loss
+
+    async def _enter(self) -> None:
+        await asyncio.wrap_future(self._acquire())
+        self._watch()
+
+    async def _leave(self) -> LostError | None:
+        self._task, finished = None, self._finish()
+        self._watch()
+        return await _shielded(finished)
+
+    def _notify(self) -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self._watch)
+
+    def _watch(self) -> None:
+        """Signal a loss, or run again at the deadline in case the background thread is late."""
+        if self._timer:
+            self._timer.cancel()
+        if remaining := self.remaining:
+            self._timer = self._loop.call_later(remaining, self._watch)
+        elif self.lost.is_set():
+            self.lost.set()
+            if self._task and not self._cancelled:
+                self._cancelled = self._task.cancel()
+
+
+class AsyncClient(BaseClient):
+    """The asyncio form of `Client`. Locks are renewed on a background thread, even while the event loop is blocked."""
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def lock(
+        self,
+        key: str,
+        *,
+        ttl: float | None = None,
+        wait: float | None = None,
+        shared: bool = False,
+        permits: int = 1,
+        label: str = "",
+    ) -> AbstractAsyncContextManager[AsyncLock]:
+        """Hold a lock in an `async with` block; see `Client.lock`.
+
+        A loss cancels the task in the block, and the block then raises LostError.
+        """
+        return self._hold(self._claim(key, ttl, wait, shared, permits, label))
+
+    async def acquire(
+        self,
+        key: str,
+        *,
+        ttl: float | None = None,
+        wait: float | None = None,
+        shared: bool = False,
+        permits: int = 1,
+        label: str = "",
+    ) -> AsyncLock:
+        """Like `lock`, but the caller calls `AsyncLock.release`, and a loss cancels no task."""
+        lock = AsyncLock(self._runner, self._claim(key, ttl, wait, shared, permits, label), None)
+        try:
+            await lock._enter()
+        except BaseException:
+            await lock._leave()
+            raise
+        return lock
+
+    def lead(
+        self, key: str, node_id: str, *, ttl: float = 15, wait: float | None = None
+    ) -> AbstractAsyncContextManager[AsyncLock]:
+        """Lead an election for one term, in an `async with` block; see `Client.lead`."""
+        return self._hold(self._candidacy(key, node_id, ttl, wait))
+
+    @asynccontextmanager
+    async def _hold(self, claim: Claim) -> AsyncIterator[AsyncLock]:
+        if (task := asyncio.current_task()) is None:
+            raise RuntimeError("a lock's block must run in a task")
+        lock, cancelling = AsyncLock(self._runner, claim, task), task.cancelling()
+        try:
+            await lock._enter()
+            lock.check()
+            lock._task = task
+            try:
+                yield lock
+            finally:
+                # As in asyncio.timeout: a cancellation is ours only if nobody else has requested one.
+                only_ours = lock._cancelled and task.uncancel() <= cancelling
+        except BaseException as error:
+            loss = await lock._leave()
+            if loss and lock._cancelled and only_ours and isinstance(error, asyncio.CancelledError):
+                raise loss from error
+            note_loss(error, loss)
+            raise
+        await lock.release()
+
+    async def leader(self, key: str) -> Leader | None:
+        """Return the leader of an election. The result can be stale at once."""
+        return leader(await self.get(key))
+
+    async def get(self, key: str) -> KeyInfo:
+        """Return a key's holders and waiters."""
+        return await asyncio.wrap_future(self._runner.submit(partial(Session.get, key=key)))
+
+    async def list(self, prefix: str = "") -> AsyncIterator[KeyInfo]:
+        """Iterate over the keys in use, in byte order."""
+        after = ""
+        while True:
+            result = self._runner.submit(partial(Session.page, prefix=prefix, after=after))
+            page, after = await asyncio.wrap_future(result)
+            for info in page:
+                yield info
+            if not after:
+                return
+
+    async def close(self) -> None:
+        """End all waits and locks; see `Client.close`."""
+        await _shielded(self._close(asyncio.current_task()))

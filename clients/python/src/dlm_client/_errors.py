@@ -1,0 +1,61 @@
+"""The package's exceptions. All of them can be pickled, as task queues require."""
+
+from typing import Literal
+
+LossReason = Literal["expired", "gone", "taken", "closed", "forked"]
+
+
+class DlmError(Exception):
+    """The base of all errors of this package."""
+
+
+class HeldError(DlmError):
+    """The key was still held when the wait ended. `remaining` is the holder's time, in seconds."""
+
+    def __init__(self, message: str, key: str = "", holder: str = "", remaining: float = 0) -> None:
+        super().__init__(message)
+        self.key, self.holder, self.remaining = key, holder, remaining
+
+
+class LostError(DlmError):
+    """The lock is lost, so another process may hold the key."""
+
+    def __init__(self, message: str, key: str = "", token: int = 0, reason: LossReason = "gone") -> None:
+        super().__init__(message)
+        self.key, self.token, self.reason = key, token, reason
+
+
+class InvalidError(DlmError, ValueError):
+    """An argument, the URL, a variable or a file is invalid."""
+
+
+class UnauthenticatedError(DlmError):
+    """The credentials are missing, unknown or expired."""
+
+
+class PermissionDeniedError(DlmError):
+    """The client may not use this operation or key."""
+
+
+class RateLimitedError(DlmError):
+    """The client's request rate stayed above its limit."""
+
+
+class QuotaExceededError(DlmError):
+    """The client has too many locks or waiters."""
+
+
+class UnsupportedError(DlmError):
+    """The daemon or its store lacks a feature."""
+
+
+class UnavailableError(DlmError):
+    """No node served the request. `not_applied` is true if its last attempt certainly had no effect."""
+
+    def __init__(self, message: str, not_applied: bool = False) -> None:
+        super().__init__(message)
+        self.not_applied = not_applied
+
+
+class ClosedError(DlmError):
+    """The client is closed."""

@@ -1,0 +1,112 @@
+"""Decides when a lock is lost and when it is renewed. It does no I/O."""
+
+import math
+import os
+import random
+import secrets
+import sys
+import time
+from collections.abc import Callable
+from typing import Literal
+
+from ._errors import LossReason, LostError
+from ._protocol import Claim, Term
+
+_EXPLANATIONS: dict[LossReason, str] = {
+    "expired": "it was not renewed in time",
+    "gone": "the store no longer has it",
+    "taken": "another owner holds the key",
+    "closed": "the client was closed",
+    "forked": "it belongs to the parent process",
+}
+
+
+def now() -> float:
+    """Read a monotonic clock. On Linux it includes the time that the machine was suspended."""
+    if sys.platform == "linux":
+        return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return time.monotonic()
+
+
+def backoff(failures: int) -> float:
+    """Return the pause after consecutive failures: from 50 ms to 500 ms, less up to a half of jitter."""
+    return min(0.05 * (1 << min(failures - 1, 4)), 0.5) * (1 - random.random() / 2)
+
+
+class Lease:
+    """One acquisition, from its request to its end.
+
+    Any thread may read it and end it. It has no mutex, so a signal handler or a forked child cannot deadlock on it.
+    """
+
+    def __init__(self, claim: Claim, clock: Callable[[], float], block: object = None) -> None:
+        self.claim = claim
+        self.block = block  # the thread or task whose `with` block holds the lock, if any
+        self.request_id = secrets.token_hex(16)
+        self.owner, self.token = "", 0
+        self.stored = False  # the store may have a ticket or a grant
+        self.in_flight = False  # a node may still be working on a request for it
+        self.deadline = math.inf
+        self.renew_at = self.batch_at = math.inf  # when a renewal is due, and from when it may join a batch
+        self.span = claim.ttl  # the usable length of the latest term
+        self.failure = ""  # of the latest renewal
+        self.on_loss: Callable[[], object] = lambda: None
+        self._clock, self._pid = clock, os.getpid()
+        self._failures = 0
+        self._ends: list[LossReason | Literal["released"]] = []  # the first one counts
+
+    def start(self, owner: str, token: int, sent: float, term: Term) -> bool:
+        """Apply a grant whose request was sent at `sent`. Return false if it has already expired."""
+        deadline = self._plan(sent, term)
+        if deadline <= self._clock():
+            return False
+        self.owner, self.token, self.deadline = owner, token, deadline
+        return True
+
+    def renewed(self, sent: float, term: Term) -> None:
+        """Apply a renewal. It never shortens the lease, and never revives one that has ended."""
+        if self.remaining() > 0:
+            self.deadline = max(self.deadline, self._plan(sent, term))
+            self._failures, self.failure = 0, ""
+
+    def renewal_failed(self, cause: str) -> None:
+        self._failures, self.failure = self._failures + 1, cause
+        self.batch_at = self._clock()
+        self.renew_at = self.batch_at + min(backoff(self._failures), self.span / 12)
+
+    def _plan(self, sent: float, term: Term) -> float:
+        """Schedule the renewal after a third of the term, and return its deadline."""
+        end = sent + term.valid_for
+        self.span = min(term.ttl, term.valid_for)  # valid_for includes the time in the queue
+        self.renew_at = end - self.span * 2 / 3
+        self.batch_at = self.renew_at - self.span / 6
+        grace = min(self.claim.ttl / 5, self.span / 4) if self.claim.election else 0
+        return end - grace
+
+    def remaining(self) -> float:
+        """Return the time to the deadline, or 0 if the lease has ended."""
+        left = self.deadline - self._clock()
+        if left <= 0 and not self._ends:
+            self._ends.append("expired")
+        return 0 if self._ends or self.forked else left
+
+    @property
+    def forked(self) -> bool:
+        return self._pid != os.getpid()
+
+    def end(self, reason: LossReason | Literal["released"]) -> None:
+        """End the lease, unless it has already ended or expired."""
+        if self.remaining() > 0:
+            self._ends.append(reason)
+
+    def loss(self) -> LostError | None:
+        """Return why the lease was lost, or None if it is held or was released in time."""
+        if self.remaining() > 0:
+            return None
+        reason = self._ends[0] if self._ends else "forked"
+        return None if reason == "released" else self.error(reason)
+
+    def error(self, reason: LossReason) -> LostError:
+        cause = f" ({self.failure})" if reason == "expired" and self.failure else ""
+        message = f"lost the lock on {self.claim.key!r}: {_EXPLANATIONS[reason]}{cause}"
+        return LostError(message, self.claim.key, self.token, reason)

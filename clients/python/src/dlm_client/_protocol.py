@@ -1,0 +1,251 @@
+"""Encodes the requests of dlm.v1.LockService and decodes its responses. It does no I/O."""
+
+import json
+import math
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import TypeVar
+
+from . import _errors as errors
+
+T = TypeVar("T")
+Body = Mapping[str, object]
+
+_MAX_TTL = 366 * 86400
+_REFUSALS: dict[str, type[errors.DlmError]] = {
+    "REASON_INVALID": errors.InvalidError,
+    "REASON_UNSUPPORTED": errors.UnsupportedError,
+    "REASON_UNAUTHENTICATED": errors.UnauthenticatedError,
+    "REASON_PERMISSION_DENIED": errors.PermissionDeniedError,
+    "REASON_RATE_LIMITED": errors.RateLimitedError,
+    "REASON_QUOTA_EXCEEDED": errors.QuotaExceededError,
+}
+
+
+class OldNodeError(errors.UnsupportedError):
+    """The node is from a release without request ids and batches. Another node may be newer."""
+
+
+class NodeUnavailableError(errors.UnavailableError):
+    """A daemon responded that it cannot serve the request now."""
+
+
+class StillHeldError(errors.HeldError):
+    """The key is held. A waiter keeps its place if it calls again within `resume_within`."""
+
+    resume_within = 0.0
+
+
+@dataclass(frozen=True)
+class Holder:
+    """A holder of a key. Durations are in seconds."""
+
+    owner: str
+    token: int
+    shared: bool
+    ttl: float
+    held: float
+    remaining: float
+
+
+@dataclass(frozen=True)
+class Waiter:
+    """A request in a key's queue, and the seconds that it has waited."""
+
+    owner: str
+    shared: bool
+    waiting: float
+
+
+@dataclass(frozen=True)
+class Leader:
+    """The leader of an election. The term is its fencing token."""
+
+    node_id: str
+    term: int
+
+
+@dataclass(frozen=True)
+class KeyInfo:
+    """The state of a key. `permits` is 0 if the key is not in use."""
+
+    key: str
+    permits: int
+    holders: tuple[Holder, ...]
+    waiters: tuple[Waiter, ...]
+
+
+@dataclass(frozen=True)
+class Term:
+    """What a node granted. `valid_for` counts from when the request was sent, and includes the drift margin."""
+
+    ttl: float
+    valid_for: float
+
+
+@dataclass(frozen=True)
+class Claim:
+    """The validated arguments of an acquisition."""
+
+    key: str
+    ttl: float
+    wait: float
+    shared: bool = False
+    permits: int = 1
+    label: str = ""
+    election: bool = False
+
+    def __post_init__(self) -> None:
+        check_text("key", self.key, 1, 512)
+        label = "node_id" if self.election else "label"
+        if re.search(r"[\x00-\x20\x7f]", check_text(label, self.label, int(self.election), 128)):
+            raise errors.InvalidError(f"{label} must be printable text without spaces")
+        for name, value, least, most in (("ttl", self.ttl, 0.001, _MAX_TTL), ("wait", self.wait, 0, math.inf)):
+            if isinstance(value, bool) or not isinstance(value, int | float) or not least <= value <= most:
+                raise errors.InvalidError(f"{name} is {value!r}, must be a number of seconds from {least} to {most}")
+        if type(self.permits) is not int or not 1 <= self.permits <= 1 << 30:
+            raise errors.InvalidError(f"permits is {self.permits!r}, must be an integer from 1 to {1 << 30}")
+
+    def withdraw(self, request_id: str) -> Body:
+        return {"key": self.key, "requestId": request_id, "label": self.label}
+
+    def acquire(self, request_id: str, wait: float) -> Body:
+        options = {"ttl": f"{self.ttl:.3f}s", "wait": f"{wait:.3f}s", "permits": self.permits}
+        return {**self.withdraw(request_id), **options, "mode": "MODE_SHARED" if self.shared else "MODE_EXCLUSIVE"}
+
+    def release(self, owner: str, token: int) -> Body:
+        return {"key": self.key, "owner": owner, "token": str(token)}
+
+    def extend(self, owner: str, token: int) -> Body:
+        return {**self.release(owner, token), "ttl": f"{self.ttl:.3f}s"}
+
+
+def check_text(name: str, text: str, least: int, most: int) -> str:
+    if not isinstance(text, str) or re.search("[\ud800-\udfff]", text) or not least <= len(text.encode()) <= most:
+        raise errors.InvalidError(f"{name} must be a str of {least} to {most} bytes of UTF-8")
+    return text
+
+
+def decode(status: int, content: bytes) -> Body:
+    """Return the body of a successful response, or raise the error that the response reports."""
+    try:
+        body = json.loads(content)
+    except ValueError:
+        body = None
+    if isinstance(body, dict):
+        if status == 200:
+            return body
+        for detail in _objects(body, "details"):
+            if detail.get("type") == "dlm.v1.Error":
+                raise _error(_field(detail, "debug", {}))
+        if body.get("code") == "invalid_argument":
+            if "unknown field" in _field(body, "message", ""):
+                raise OldNodeError("the daemon is too old for this client; upgrade it")
+            raise errors.InvalidError(_message(body))
+    hint = "; if the port uses TLS, write dlms://" if status == 400 else ""
+    raise errors.UnavailableError(f"a proxy or another server responded instead of the daemon: HTTP {status}{hint}")
+
+
+def _error(detail: Body) -> errors.DlmError:
+    reason, message = _field(detail, "reason", ""), _message(detail)
+    if reason == "REASON_HELD":
+        held: Body = _field(detail, "held", {})
+        error = StillHeldError(
+            message, _field(held, "key", ""), _field(held, "holder", ""), _seconds(held, "remaining")
+        )
+        error.resume_within = _seconds(held, "resumeWithin")
+        return error
+    if reason == "REASON_LOST":
+        lost: Body = _field(detail, "lost", {})
+        return errors.LostError(message, reason="taken" if lost.get("reason") == "taken" else "gone")
+    if reason in _REFUSALS:
+        return _REFUSALS[reason](message)
+    return NodeUnavailableError(message, _field(detail, "notApplied", False))
+
+
+def term(body: Body) -> Term:
+    if "validFor" not in body:
+        raise _malformed("validFor")
+    return Term(_seconds(body, "ttl"), _seconds(body, "validFor"))
+
+
+def grant(body: Body) -> tuple[str, int, Term]:
+    owner, token = _field(body, "owner", ""), _token(body)
+    if not owner or not token:
+        raise _malformed("owner or token")
+    return owner, token, term(body)
+
+
+def renewals(body: Body, count: int) -> list[Term | errors.DlmError]:
+    results = _objects(body, "results")
+    if len(results) != count:
+        raise _malformed("results")
+    return [_error(_field(result, "error", {})) if "error" in result else term(result) for result in results]
+
+
+def key_info(body: Body) -> KeyInfo:
+    if "lock" not in body:
+        raise _malformed("lock")
+    return _key_info(_field(body, "lock", {}))
+
+
+def page(body: Body) -> tuple[list[KeyInfo], str]:
+    return [_key_info(lock) for lock in _objects(body, "locks")], _field(body, "nextAfter", "")
+
+
+def cluster_id(body: Body) -> str:
+    return _field(body, "clusterId", "")
+
+
+def leader(info: KeyInfo) -> Leader | None:
+    """Return the holder as the Go package names it: an owner is the node id, a slash and a random part."""
+    return Leader(info.holders[-1].owner.rsplit("/", 1)[0], info.holders[-1].token) if info.holders else None
+
+
+def _key_info(lock: Body) -> KeyInfo:
+    holders = tuple(
+        Holder(_field(h, "owner", ""), _token(h), _shared(h), *(_seconds(h, n) for n in ("ttl", "held", "remaining")))
+        for h in _objects(lock, "holders")
+    )
+    waiters = (Waiter(_field(w, "owner", ""), _shared(w), _seconds(w, "waiting")) for w in _objects(lock, "waiters"))
+    return KeyInfo(_field(lock, "key", ""), _field(lock, "permits", 0), holders, tuple(waiters))
+
+
+def _field(body: Body, name: str, default: T) -> T:
+    value = body.get(name, default)
+    if not isinstance(value, type(default)):
+        raise _malformed(name)
+    return value
+
+
+def _objects(body: Body, name: str) -> list[Body]:
+    values: list[Body] = _field(body, name, [])
+    if not all(isinstance(value, dict) for value in values):
+        raise _malformed(name)
+    return values
+
+
+def _seconds(body: Body, name: str) -> float:
+    if not re.fullmatch(r"-?[0-9]{1,12}(\.[0-9]+)?s", text := _field(body, name, "0s")):
+        raise _malformed(name)
+    return float(text[:-1])
+
+
+def _token(body: Body) -> int:
+    if not re.fullmatch("[0-9]{1,19}", text := _field(body, "token", "0")):
+        raise _malformed("token")
+    return int(text)
+
+
+def _shared(body: Body) -> bool:
+    return body.get("mode") == "MODE_SHARED"
+
+
+def _message(body: Body) -> str:
+    """Escape control characters, because a message can quote other clients' text."""
+    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in _field(body, "message", ""))
+
+
+def _malformed(name: str) -> errors.UnavailableError:
+    return errors.UnavailableError(f"the response has no valid {name}")

@@ -1,0 +1,186 @@
+"""Real sockets, against a server on the loopback interface."""
+
+import asyncio
+import http.server
+import os
+import shutil
+import socket
+import ssl
+import subprocess
+import threading
+from types import SimpleNamespace
+
+import dns.resolver
+import pytest
+
+import dlm_client as dlm
+from dlm_client import _config, _session
+from dlm_client._http import Http, Node
+
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def do_POST(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        tls = isinstance(self.connection, ssl.SSLSocket)
+        peer = self.connection.getpeercert()["subject"][0][0][1] if tls else None
+        self.server.seen.append(
+            SimpleNamespace(path=self.path, headers=self.headers, peer=peer, port=self.client_address[1])
+        )
+        self.wfile.write(b'HTTP/1.1 200 OK\r\nContent-Length: 11\r\n\r\n{"lock":{}}')
+
+
+class Server(http.server.ThreadingHTTPServer):
+    context = None
+
+    def get_request(self):
+        sock, address = super().get_request()
+        return self.context.wrap_socket(sock, server_side=True) if self.context else sock, address
+
+    def handle_error(self, request, client_address):
+        pass  # a client has refused the certificate
+
+
+@pytest.fixture
+def server(monkeypatch):
+    monkeypatch.setattr(_session, "RETRY_TIME", 0)
+    with Server(("127.0.0.1", 0), Handler) as server:
+        server.seen, server.addr = [], f"127.0.0.1:{server.server_port}"
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield server
+        server.shutdown()
+
+
+@pytest.fixture(scope="module")
+def certs(tmp_path_factory):
+    """Self-signed certificates for locks.test, and a key with a password."""
+    directory = tmp_path_factory.mktemp("certs")
+    request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -addext subjectAltName=DNS:locks.test"
+    commands = [f"{request} -subj /CN={name} -keyout {name}.key -out {name}.crt" for name in ("old", "new")]
+    for command in [*commands, "pkey -in old.key -aes128 -passout pass:word -out encrypted.key"]:
+        subprocess.run(["openssl", *command.split()], cwd=directory, check=True, capture_output=True)
+    return directory
+
+
+def server_context(certs, name):
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certs / f"{name}.crt", certs / f"{name}.key")
+    context.load_verify_locations(certs / f"{name}.crt")
+    context.verify_mode = ssl.CERT_REQUIRED
+    return context
+
+
+def test_path_token_rotation_and_no_proxy(server, monkeypatch, tmp_path):
+    for name in ("HTTP_PROXY", "http_proxy", "ALL_PROXY"):
+        monkeypatch.setenv(name, f"http://{server.addr}")  # a proxy would be sent the whole URL
+    for name in ("NO_PROXY", "no_proxy"):
+        monkeypatch.delenv(name, raising=False)
+    (tmp_path / "t").write_text("old")
+    with dlm.Client(f"dlm://{server.addr}/sub/?token_file={tmp_path}/t&timeout=1m") as client:
+        client.get("k")
+        (tmp_path / "t").write_text("new")
+        client.get("k")
+    path = "/sub/dlm.v1.LockService/Get"
+    assert [(r.path, r.headers["Authorization"]) for r in server.seen] == [(path, "Bearer old"), (path, "Bearer new")]
+    assert server.seen[0].port == server.seen[1].port
+
+
+def test_tls_files_are_read_again(server, certs, tmp_path):
+    server.context = server_context(certs, "old")
+    (tmp_path / "cas").mkdir()
+    shutil.copy(certs / "old.crt", tmp_path / "cas")
+    for suffix in ("crt", "key"):  # as Windows saves them
+        (tmp_path / suffix).write_text((certs / f"old.{suffix}").read_text(), "utf-8-sig", newline="\r\n")
+    params = f"ca={tmp_path}/cas&cert={tmp_path}/crt&key={tmp_path}/key&server_name=locks.test&timeout=1m"
+    with dlm.Client(f"dlms://{server.addr}?{params}") as client:
+        client.get("k")
+        shutil.copy(certs / "new.crt", tmp_path / "cas")
+        shutil.copy(certs / "new.crt", tmp_path / "crt")
+        client.get("k")
+        shutil.copy(certs / "new.key", tmp_path / "key")
+        server.context = server_context(certs, "new")
+        client.get("k")
+    assert [request.peer for request in server.seen] == ["old", "old", "new"]
+
+
+@pytest.mark.parametrize(
+    ("params", "accepted"),
+    [
+        ("server_name=locks.test", False),
+        ("server_name=locks.test&ca=new.crt", False),
+        ("ca=old.crt", False),
+        ("insecure=true", True),
+    ],
+)
+def test_server_certificate_is_verified(server, certs, monkeypatch, params, accepted):
+    server.context = server_context(certs, "old")
+    monkeypatch.chdir(certs)
+    with dlm.Client(f"dlms://{server.addr}?cert=old.crt&key=old.key&timeout=1m&{params}") as client:
+        if accepted:
+            client.get("k")
+        else:
+            with pytest.raises(dlm.UnavailableError, match="certificate verify failed"):
+                client.get("k")
+    assert len(server.seen) == accepted
+
+
+@pytest.mark.parametrize(
+    ("params", "message"),
+    [("cert=old.crt&key=encrypted.key", "encrypted"), ("cert=old.crt&key=new.key", "mismatch"), ("ca=old.key", "ca")],
+)
+def test_unusable_tls_files(certs, monkeypatch, params, message):
+    monkeypatch.chdir(certs)
+    with pytest.raises(dlm.InvalidError, match=message):
+        dlm.Client(f"dlms://a?{params}")
+
+
+def test_srv_targets_must_have_the_domains_certificate(server, certs, monkeypatch):
+    record = SimpleNamespace(target="127.0.0.1", port=server.server_port, priority=0)
+    monkeypatch.setattr(dns.resolver, "resolve", lambda *_, **__: [record])
+    monkeypatch.chdir(certs)
+    server.context = server_context(certs, "old")
+    with dlm.Client("dlms://_dlm._tcp.locks.test?ca=old.crt&cert=old.crt&key=old.key&timeout=1m") as client:
+        client.get("k")
+    assert server.seen[0].headers["Host"] == f"locks.test:{server.server_port}"
+
+
+@pytest.mark.parametrize(("url", "not_applied"), [("dlm://a", False), ("dlms://a?insecure=true", True)])
+def test_timeout_closes_the_connection(url, not_applied):
+    async def main():
+        loop, clock = asyncio.get_running_loop(), [0]
+        loop.time = lambda: clock[0]
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            listener.setblocking(False)
+            post = asyncio.create_task(Http(_config.load(url)).post(Node(*listener.getsockname(), "a"), "M", {}, 2))
+            with (await loop.sock_accept(listener))[0] as sock:
+                await loop.sock_recv(sock, 1)
+                clock[0] = 2
+                with pytest.raises(dlm.UnavailableError, match="no response within 2s") as caught:
+                    await post
+                assert caught.value.not_applied == not_applied
+                while await loop.sock_recv(sock, 4096):
+                    pass
+
+    asyncio.run(main())
+
+
+def test_child_shares_no_socket(server):
+    with dlm.Client(f"dlm://{server.addr}?timeout=1m") as client:
+        client.get("k")
+        descriptors = [sock.fileno() for sock in client._runner._loop.sockets]
+        assert len(descriptors) == 3  # the connection, and the pair that wakes the loop
+        if (pid := os.fork()) == 0:
+            status = 1
+            try:
+                for descriptor in descriptors:
+                    pytest.raises(OSError, os.fstat, descriptor)
+                client.get("k")
+                client.close()
+                status = 0
+            finally:
+                os._exit(status)
+        assert os.waitpid(pid, 0)[1] == 0
+        client.get("k")
+    parent, child, parent_again = (request.port for request in server.seen)
+    assert parent == parent_again != child
