@@ -164,6 +164,7 @@ func (s *Server) routes() {
 	s.mux.Handle(path, limitProbes(health))
 	s.mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	s.mux.Handle("GET /readyz", limitProbes(http.HandlerFunc(s.serveReady)))
+	s.mux.Handle("GET /openapi.yaml", limitProbes(http.HandlerFunc(serveOpenAPI)))
 }
 
 var services = []string{dlmv1connect.LockServiceName, dlmv1connect.DriverServiceName, dlmv1connect.ClusterServiceName}

@@ -8,9 +8,9 @@ import (
 var (
 	// ownRoute matches the start of every route. A proxy that exposes only such a
 	// path, as with "location /ui/", must not expose the others beneath it.
-	ownRoute = regexp.MustCompile(`^/(dlm\.v1\.|grpc\.|metrics|healthz|readyz|ui($|/))`)
+	ownRoute = regexp.MustCompile(`^/(dlm\.v1\.|grpc\.|metrics|healthz|readyz|openapi\.yaml|ui($|/))`)
 	// nestedRoute matches the route at the end of a path.
-	nestedRoute = regexp.MustCompile(`/((dlm\.v1|grpc)\.[\w.]+/\w+|metrics|healthz|readyz|ui(/(api/)?[\w.-]*)?|)$`)
+	nestedRoute = regexp.MustCompile(`/((dlm\.v1|grpc)\.[\w.]+/\w+|metrics|healthz|readyz|openapi\.yaml|ui(/(api/)?[\w.-]*)?|)$`)
 )
 
 // underAnyPath serves the routes under a reverse proxy's sub-path too, so that the proxy
