@@ -1,0 +1,103 @@
+package main
+
+// resumableMutants break the rules for LockService requests that have an id.
+var resumableMutants = []mutant{
+	{
+		name: "resumable/owner-ignores-id",
+		file: "internal/daemon/server/resumable.go",
+		old:  "client.Name + \"\\x00\" + id + \"\\x00\" + key",
+		new:  "client.Name + \"\\x00\" + key",
+		pkg:  "./internal/daemon/server", test: "^TestIDGivesNoAccess",
+	},
+	{
+		name: "resumable/owner-reveals-id",
+		file: "internal/daemon/server/resumable.go",
+		old:  "prefix + base32.StdEncoding.EncodeToString(sum[:])[:26]",
+		new:  "prefix + base32.StdEncoding.EncodeToString(sum[:])[:26] + id",
+		pkg:  "./internal/daemon/server", test: "^TestIDGivesNoAccess",
+	},
+	{
+		name: "resumable/weak-id-accepted",
+		file: "internal/daemon/server/validate.go",
+		old:  "len(id) < minRequestIDLen",
+		new:  "false",
+		pkg:  "./internal/daemon/server", test: "^TestResumableInput",
+	},
+	{
+		name: "resumable/grant-not-provisional",
+		file: "internal/daemon/server/resumable.go",
+		old:  "if a.req.TTL > a.ticketLife() {",
+		new:  "if false {",
+		pkg:  "./internal/daemon/server", test: "^TestSilentCaller",
+	},
+	{
+		name: "resumable/provisional-ttl-skips-limits",
+		file: "internal/daemon/server/resumable.go",
+		old:  "a.store.checkRequest(client, a.req); err != nil",
+		new:  "a.store.checkRequest(client, a.req); false",
+		pkg:  "./internal/daemon/server", test: "^TestResumableInput",
+	},
+	{
+		name: "resumable/call-outlasts-window",
+		file: "internal/daemon/server/lock_service.go",
+		old:  "s.store.props.LivenessWindow/4, maxResumableWait",
+		new:  "maxResumableWait",
+		pkg:  "./internal/daemon/server", test: "^TestWaitersKeepTheirPlaces",
+	},
+	{
+		name: "resumable/poll-refreshes-ticket",
+		file: "internal/daemon/server/resumable.go",
+		old:  "a.req.Enqueue, lapses = false,",
+		new:  "a.req.Enqueue, lapses = true,",
+		pkg:  "./internal/daemon/server", test: "^TestWithdrawalByID",
+	},
+	{
+		name: "resumable/duplicate-withdraws-lock",
+		file: "internal/daemon/server/resumable.go",
+		old:  "return a.attempt(ctx)",
+		new:  "return a.run(ctx)",
+		pkg:  "./internal/daemon/server", test: "^TestLateDuplicateShortensNoLease",
+	},
+	{
+		name: "resumable/confirmed-for-absent-caller",
+		file: "internal/daemon/server/resumable.go",
+		old:  "cmp.Or(err, ctx.Err())",
+		new:  "cmp.Or(err)",
+		pkg:  "./internal/daemon/server", test: "^TestLateDuplicateOfAnEndedRequest",
+	},
+	{
+		name: "resumable/kept-place-reported-as-not-applied",
+		file: "internal/daemon/server/resumable.go",
+		old:  "detail.NotApplied && !a.stored",
+		new:  "detail.NotApplied || false",
+		pkg:  "./internal/daemon/server", test: "^TestInterruptedCall",
+	},
+	{
+		name: "resumable/confirmation-counted-from-response",
+		file: "internal/daemon/server/resumable.go",
+		old:  "a.store.extend(ctx, batch)",
+		new:  "a.store.extend(ctx, batch)\n\ta.attempted = time.Now()",
+		pkg:  "./internal/daemon/server", test: "^TestValidityOfAConfirmedTryLock",
+	},
+	{
+		name: "resumable/withdrawal-not-retried",
+		file: "internal/daemon/server/withdrawal.go",
+		old:  "if err != nil {\n\t\tselect",
+		new:  "if false {\n\t\tselect",
+		pkg:  "./internal/daemon/server", test: "^TestFailedWithdrawalIsRetried$/^TryLock$",
+	},
+	{
+		name: "resumable/rollback-allowed",
+		file: "internal/daemon/server/resumable.go",
+		old:  "ctx = rollback.Forbid(ctx)",
+		new:  "_ = rollback.Forbid(ctx)",
+		pkg:  "./internal/daemon/server", test: "^TestLateDuplicateShortensNoLease",
+	},
+	{
+		name: "resumable/redis-rolls-back-duplicate",
+		file: "backends/redislock/acquire.go",
+		old:  "if rollback.Forbidden(ctx) {",
+		new:  "if rollback.Forbidden(ctx) && false {",
+		pkg:  "./tests/daemon", test: "^TestUnacknowledgedRepeat",
+	},
+}
