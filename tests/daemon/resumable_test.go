@@ -130,3 +130,14 @@ func TestTryLockWithoutAQuorumIsWithdrawnLater(t *testing.T) {
 		return status == 200
 	})
 }
+
+func TestCurlWaitExample(t *testing.T) {
+	t.Parallel()
+	n := serve(t).ready()
+	lock := lockOf(t, n.settle("TryLock", `{"key":"report","ttl":"3600s"}`, 200))
+	script := spawn(t, nil, "../../examples/curl/wait.sh", "http://"+n.addr)
+	script.stdout.Await(t, "waiting")
+	n.settle("Release", `{`+lock+`}`, 200)
+	script.wait(0, "acquired with token", "valid for 59.399s")
+	n.settle("TryLock", `{"key":"report","ttl":"1s"}`, 200)
+}
