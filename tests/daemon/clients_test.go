@@ -17,6 +17,7 @@ import (
 	"github.com/go-dlm/dlm/api/dlm/v1/dlmv1connect"
 	"github.com/go-dlm/dlm/internal/daemon/daemontest"
 	"github.com/go-dlm/dlm/internal/daemon/server"
+	"github.com/go-dlm/dlm/tests/clients/agent"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -33,14 +34,18 @@ func TestCurlExample(t *testing.T) {
 func TestPythonExample(t *testing.T) {
 	t.Parallel()
 	n := serve(t).ready()
+	python, path, err := agent.Interpreter()
+	must(t, err)
 	hold := func(key, seconds, ttl string) *process {
-		p := spawn(t, nil, "python3", "../../examples/python/dlm_lock.py", "http://"+n.addr, key, seconds, ttl)
+		p := spawn(t, []string{path}, python, "../../examples/python/dlm_lock.py", "http://"+n.addr, key, seconds, ttl)
 		p.stdout.Await(t, `acquired with token \d+`)
 		return p
 	}
 	hold("k", "0", "3600").wait(0, "released")
 	forced := hold("k", "1000", "9")
-	servers.Until(t, "a renewal", func() bool { return n.metric(`dlm_server_operations_total{op="extend",result="ok"}`) > 0 })
+	const extensions = `dlm_server_operations_total{op="extend",result="ok"}`
+	confirmations := n.metric(extensions)
+	servers.Until(t, "a renewal", func() bool { return n.metric(extensions) > confirmations })
 	cli(t, urlOf(n))("release", "--force", "k").wait(0)
 	forced.wait(1, "stopping work", "lost the lock on k")
 
