@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"os"
 	"slices"
 	"strconv"
 	"time"
@@ -13,6 +14,7 @@ import (
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 	"github.com/go-dlm/dlm/api/dlm/v1/dlmv1connect"
 	"github.com/go-dlm/dlm/backends/remotelock"
+	"github.com/go-dlm/dlm/internal/backend/task"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -27,7 +29,7 @@ const clientsPerProcess = 2500
 type scaleSettings struct {
 	clients, locks int
 	ttl, timeout   time.Duration
-	program        string
+	hold           time.Duration
 }
 
 func parseScale(args []string, stderr io.Writer) (*scaleSettings, error) {
@@ -37,14 +39,14 @@ func parseScale(args []string, stderr io.Writer) (*scaleSettings, error) {
 	flags.IntVar(&set.clients, "clients", 10_000, "managers, each with its own connection")
 	flags.IntVar(&set.locks, "locks", 1_000_000, "locks of all clients together")
 	flags.DurationVar(&set.ttl, "ttl", 2*time.Minute, "TTL of the locks; they are renewed after a third of it")
-	flags.DurationVar(&set.timeout, "timeout", 2*time.Second, "the clients' timeout; an idle client pings its node after half of it")
-	flags.StringVar(&set.program, "dlm", "", "`path` of the dlm command (default: built from this module)")
+	flags.DurationVar(&set.timeout, "timeout", 20*time.Second, "the clients' timeout; an idle client pings its node after half of it")
+	flags.DurationVar(&set.hold, "hold", 20*time.Second, "length of the phase in which the clients only renew")
 	switch err := flags.Parse(args); {
 	case errors.Is(err, flag.ErrHelp):
 		return nil, err
 	case err != nil:
 		return nil, errUsage
-	case flags.NArg() > 0 || set.clients < 1 || set.locks < set.clients || set.ttl <= 0 || set.timeout <= 0:
+	case flags.NArg() > 0 || set.clients < 1 || set.locks < set.clients || set.ttl <= 0 || set.timeout <= 0 || set.hold <= 0:
 		fmt.Fprintln(stderr, "bench: scale takes no arguments, at least one client, at least one lock for each, and positive times")
 		return nil, errUsage
 	}
@@ -84,7 +86,7 @@ func measureScale(ctx context.Context, args []string, tb servers.TB, stdout, std
 	}{
 		{"Connect", r.order(connectClients)},
 		{"Acquire", r.order(acquireLocks)},
-		{"Hold", r.order(awaitRenewals)},
+		{"Hold", func(ctx context.Context) error { return task.Sleep(ctx, r.hold) }},
 		{"Backup", r.backUp},
 		{"Failover", r.failOver},
 		{"Restart", r.restart},
@@ -106,7 +108,7 @@ func (r *scaleRun) start(ctx context.Context, stderr io.Writer) (err error) {
 	// All clients are anonymous, so they share one quota. The canary's locks count too.
 	limit := strconv.Itoa(2*r.locks + 1000)
 	r.nodes = servers.StartDLMCluster(r.tb, 3, servers.DLMConfig{
-		Program: r.program, Args: []string{"--max-locks", limit, "--total-max-locks", limit},
+		Program: os.Getenv(serverVariable), Args: []string{"--max-locks", limit, "--total-max-locks", limit},
 	})
 	for range (r.clients + clientsPerProcess - 1) / clientsPerProcess {
 		p, err := startSubprocess[scaleRequest, scaleReply](ctx, r.tb, stderr, scaleClientCommand)

@@ -12,7 +12,7 @@ import (
 func TestScale(t *testing.T) {
 	t.Parallel()
 	var out bytes.Buffer
-	if code := Main(t.Context(), []string{scaleCommand, "-clients", "3", "-locks", "10", "-ttl", "6s"}, &out, logWriter{t}); code != 0 {
+	if code := Main(t.Context(), []string{scaleCommand, "-clients", "3", "-locks", "10", "-ttl", "6s", "-hold", "10ms"}, &out, logWriter{t}); code != 0 {
 		t.Fatalf("exit code %d:\n%s", code, &out)
 	}
 	rows := make(map[string][]string)
