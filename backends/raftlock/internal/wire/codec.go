@@ -93,12 +93,19 @@ func String[T ~string](c *Codec, v *T) {
 	}
 }
 
+// firstElements is how many elements Slice allocates before it has decoded any.
+const firstElements = 256
+
 // Slice visits a slice, stored as its length and its elements.
 func Slice[T any](c *Codec, v *[]T, layout func(*T, *Codec)) {
-	for i := range c.length(len(*v)) {
+	n := c.length(len(*v))
+	for i := range n {
 		if c.decoding {
 			if c.err != nil {
 				return
+			}
+			if i == cap(*v) { // in steps, because n may be damaged
+				*v = append(make([]T, 0, min(n, max(8*i, firstElements))), *v...)
 			}
 			var zero T
 			*v = append(*v, zero)
