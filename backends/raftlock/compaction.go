@@ -17,15 +17,26 @@ var defaultCompaction = compaction{threshold: 32 << 20, trailingEntries: 2048}
 
 func (c compaction) trailingBytes() int { return c.threshold / 8 }
 
+// forSnapshot returns the policy for a state of this size. With a fixed threshold,
+// the number of snapshots and the cost of each would both grow with the locks. So
+// would the entries that a follower misses while it installs one.
+func (c compaction) forSnapshot(size int) compaction {
+	if size <= c.threshold {
+		return c
+	}
+	return compaction{threshold: size, trailingEntries: c.trailingEntries * uint64(size) / uint64(c.threshold)}
+}
+
 // entryOverhead is added to the size of each entry, which bounds their number too.
 const entryOverhead = 1 << 10
 
 // logGrowth tracks the applied entries, and says when a snapshot is due.
 type logGrowth struct {
-	policy compaction
-	due    chan struct{}
+	least compaction
+	due   chan struct{}
 
 	mu            sync.Mutex
+	policy        compaction // for the latest snapshot
 	sinceSnapshot int
 	trailing      []int // the sizes of the entries that a snapshot would keep
 	trailingBytes int
@@ -33,7 +44,13 @@ type logGrowth struct {
 }
 
 func newLogGrowth(policy compaction) *logGrowth {
-	return &logGrowth{policy: policy, due: make(chan struct{}, 1)}
+	return &logGrowth{least: policy, policy: policy, due: make(chan struct{}, 1)}
+}
+
+func (g *logGrowth) setSnapshotSize(size int) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.policy = g.least.forSnapshot(size)
 }
 
 func (g *logGrowth) add(size int) {

@@ -51,7 +51,7 @@ func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 	if f.ctx.Err() != nil { // Apply may have skipped entries
 		return nil, errStopped
 	}
-	return fsmSnapshot{f.copyState()}, nil
+	return f.startSnapshot(), nil
 }
 
 func (f *fsm) Restore(r io.ReadCloser) error {
@@ -64,17 +64,22 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 		f.halt(err)
 		return err
 	}
+	f.growth.setSnapshotSize(len(data))
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.machine = machine
 	return nil
 }
 
-func (f *fsm) copyState() *state.Snapshot {
+// startSnapshot leaves the copying to Persist, during which entries are applied.
+func (f *fsm) startSnapshot() fsmSnapshot {
 	f.mu.RLock()
-	defer f.mu.RUnlock()
-	return f.machine.Snapshot()
+	machine := f.machine
+	f.mu.RUnlock()
+	return fsmSnapshot{machine.StartSnapshot(&f.mu), f.growth}
 }
+
+func (f *fsm) copyState() *state.Snapshot { return f.startSnapshot().Finish() }
 
 func (f *fsm) query(q state.Query) []driver.KeyInfo {
 	f.mu.RLock()
@@ -101,12 +106,17 @@ func (f *fsm) newClock(term uint64) state.Clock {
 	return f.machine.NewClock(term, time.Now())
 }
 
-type fsmSnapshot struct{ *state.Snapshot }
+type fsmSnapshot struct {
+	*state.PendingSnapshot
+	growth *logGrowth
+}
 
 // Persist writes the snapshot. The library closes or cancels the sink.
 func (s fsmSnapshot) Persist(sink raft.SnapshotSink) error {
-	_, err := sink.Write(s.Encode())
+	data := s.Finish().Encode()
+	s.growth.setSnapshotSize(len(data))
+	_, err := sink.Write(data)
 	return err
 }
 
-func (fsmSnapshot) Release() {}
+func (s fsmSnapshot) Release() { s.Cancel() }

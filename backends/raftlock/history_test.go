@@ -9,7 +9,7 @@ import (
 func (n *Node) snapshotSize(tb testing.TB) int {
 	snapshot, err := n.fsm.Snapshot()
 	must(tb, err)
-	return len(snapshot.(fsmSnapshot).Encode())
+	return len(snapshot.(fsmSnapshot).Finish().Encode())
 }
 
 func TestReleasedKeysCostNothing(t *testing.T) {

@@ -56,7 +56,7 @@ func (s *repairingSnapshots) rewrite() error {
 	if err != nil {
 		return err
 	}
-	if err := (fsmSnapshot{current}).Persist(sink); err != nil {
+	if _, err := sink.Write(current.Encode()); err != nil {
 		return errors.Join(err, sink.Cancel())
 	}
 	return sink.Close()

@@ -10,6 +10,20 @@ var raftMutants = []mutant{
 		pkg:  "./backends/raftlock", test: "^TestLeaseAcrossFailovers$",
 	},
 	{
+		name: "raft/snapshot-has-later-changes",
+		file: "internal/backend/memtable/copy.go",
+		old:  "c.saved[r] = c.original(r)",
+		new:  "_ = c",
+		pkg:  "./backends/raftlock/internal/state", test: "^TestSnapshotIgnoresLaterEntries$",
+	},
+	{
+		name: "raft/snapshot-has-later-limit",
+		file: "internal/backend/memtable/table.go",
+		old:  "t.preserveLimit(key, from)",
+		new:  "",
+		pkg:  "./backends/raftlock/internal/state", test: "^TestSnapshotIgnoresLaterEntries$",
+	},
+	{
 		name: "raft/log-time-runs-fast",
 		file: "backends/raftlock/internal/state/clock.go",
 		old:  "c.base + now.Sub(c.started)",

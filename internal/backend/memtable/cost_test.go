@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -155,6 +156,7 @@ var operations = map[string]func(*crowd, claim){
 		c.Now += 2
 		c.table.Expire(c.Now)
 	},
+	"start of a copy": func(c *crowd, _ claim) { c.table.StartCopy().Cancel(new(sync.Mutex)) },
 	"get and list of other keys": func(c *crowd, _ claim) {
 		c.table.Records("free")
 		c.table.List("a", "", 1, c.Now)
@@ -192,6 +194,19 @@ func TestCostIsFlat(t *testing.T) {
 		if left := c.table.Size(); left != (Size{}) || len(c.table.readers)+len(c.table.reading)+c.table.keyOrder.size != 0 {
 			t.Errorf("%s: left after expiry: %+v, %d readers, %d of their parties", name, left, len(c.table.readers), len(c.table.reading))
 		}
+	}
+}
+
+func TestLastExpiryVisitsOneGrant(t *testing.T) {
+	c := &crowd{table: New(), size: 1000}
+	c.Step = lockrules.Step{Table: c.table, Quota: lockrules.Unlimited{}}
+	c.fill(func(name string) claim {
+		c.Now++
+		return claim{key: name}
+	})
+	var last time.Duration
+	if visits := countVisits(func() { last = c.table.LastExpiry() }); visits != 1 || last != c.Now+time.Hour {
+		t.Errorf("the last grant expires at %v, after %d visits", last, visits)
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -72,7 +73,7 @@ func TestResizeReachesAllRecords(t *testing.T) {
 	check := func(want int) {
 		t.Helper()
 		records := c.table.Records("k")
-		for _, r := range c.table.Copy() {
+		for _, r := range c.table.StartCopy().Finish(new(sync.Mutex)) {
 			records = append(records, &r)
 		}
 		for _, r := range records {

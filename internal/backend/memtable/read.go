@@ -26,14 +26,15 @@ func (t *Table) Size() Size {
 	return Size{Grants: t.grants, Tickets: len(t.owners) - t.grants, Keys: len(t.keys), Parties: len(t.parties)}
 }
 
-// Copy returns all records, ordered by when they are due.
-func (t *Table) Copy() []lockrules.Record {
-	records := make([]record, 0, t.timers.size)
-	for r := range t.timers.all() {
-		records = append(records, *r)
-		records[len(records)-1].Limit = t.limitOf(r)
+// LastExpiry returns when the last grant expires, or 0 if there is none. It visits
+// the tickets that last longer.
+func (t *Table) LastExpiry() time.Duration {
+	for r := range t.timers.backward() {
+		if r.Status == lockrules.Granted {
+			return r.Expires
+		}
 	}
-	return records
+	return 0
 }
 
 // List describes up to limit keys; see [driver.Inspector].

@@ -108,6 +108,22 @@ func (s *set[T, O]) rank(v T) int {
 // all yields the elements in rising order.
 func (s *set[T, O]) all() iter.Seq[T] { return s.ascend(0, 0) }
 
+// backward yields the elements in falling order.
+func (s *set[T, O]) backward() iter.Seq[T] {
+	return func(yield func(T) bool) {
+		for _, chunk := range slices.Backward(s.chunks) {
+			for _, v := range slices.Backward(chunk) {
+				if countVisit != nil {
+					countVisit()
+				}
+				if !yield(v) {
+					return
+				}
+			}
+		}
+	}
+}
+
 // from yields the elements that are not below v, in rising order.
 func (s *set[T, O]) from(v T) iter.Seq[T] {
 	c, i, _ := s.locate(v)

@@ -14,7 +14,7 @@ import (
 type record = lockrules.Record
 
 // Table holds records and their indexes. Call Expire whenever time has passed.
-// Size, Copy, List and Records may run concurrently.
+// Size, LastExpiry, List and Records may run concurrently.
 type Table struct {
 	LastToken, LastTicket int64
 
@@ -23,6 +23,7 @@ type Table struct {
 	keyOrder set[string, byName] // keys that have a grant or a live ticket
 	timers   set[*record, byDue]
 	grants   int
+	copies   []*Copy // in progress
 
 	parties map[string]*set[*record, byID]           // live tickets
 	readers map[ownerKey]*reader                     // by key and party
@@ -122,6 +123,7 @@ func (t *Table) Insert(r *lockrules.Record) {
 
 // Delete implements [lockrules.Table].
 func (t *Table) Delete(r *lockrules.Record) {
+	t.preserve(r)
 	k := t.keys[r.Key]
 	t.index(k, r, false)
 	delete(t.owners, ownerKey{r.Key, r.Owner})
@@ -133,6 +135,7 @@ func (t *Table) Delete(r *lockrules.Record) {
 
 // Update implements [lockrules.Table].
 func (t *Table) Update(r *lockrules.Record, to lockrules.Record) {
+	t.preserve(r)
 	k := t.keys[r.Key]
 	t.index(k, r, false)
 	*r = to
@@ -153,6 +156,7 @@ func (t *Table) Renew(lease driver.Lease, expires time.Duration) bool {
 	if !r.HasToken(lease.Token) {
 		return false
 	}
+	t.preserve(r)
 	k := t.keys[r.Key]
 	t.timers.put(r, false)
 	k.expiries.put(r, false)
@@ -167,10 +171,12 @@ func (t *Table) Renew(lease driver.Lease, expires time.Duration) bool {
 func (t *Table) ChangeLimit(key string, from, to int) {
 	k := t.key(key)
 	if k.limit == from {
+		t.preserveLimit(key, from)
 		k.limit = to
 	}
 	for r := range k.lapsed.all() {
 		if r.Limit == from {
+			t.preserve(r)
 			r.Limit = to
 		}
 	}

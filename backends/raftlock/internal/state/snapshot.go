@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/go-dlm/dlm/backends/raftlock/internal/wire"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/lockrules"
+	"github.com/go-dlm/dlm/internal/backend/memtable"
 )
 
 // SnapshotMagic is the start of every snapshot.
@@ -25,13 +27,37 @@ type Snapshot struct {
 	leaderTTL     time.Duration // Limits.TTL of the last entry; not stored
 }
 
-// Snapshot copies the state.
-func (m *Machine) Snapshot() *Snapshot {
-	return &Snapshot{
-		counters: m.counters, token: m.table.LastToken, ticket: m.table.LastTicket,
-		records: m.table.Copy(), ended: slices.Clone(m.ended.history), leaderTTL: m.limits.TTL,
-	}
+// Snapshot copies the state of a machine that nothing else uses.
+func (m *Machine) Snapshot() *Snapshot { return m.StartSnapshot(new(sync.Mutex)).Finish() }
+
+// PendingSnapshot is a snapshot whose records have yet to be copied. Its machine
+// may go on applying entries.
+type PendingSnapshot struct {
+	rest    Snapshot
+	records *memtable.Copy
+	guard   sync.Locker
 }
+
+// StartSnapshot fixes the state for a snapshot. guard is the machine's lock, which
+// this call and those of the result take, each time briefly.
+func (m *Machine) StartSnapshot(guard sync.Locker) *PendingSnapshot {
+	guard.Lock()
+	defer guard.Unlock()
+	return &PendingSnapshot{records: m.table.StartCopy(), guard: guard, rest: Snapshot{
+		counters: m.counters, token: m.table.LastToken, ticket: m.table.LastTicket,
+		ended: slices.Clone(m.ended.history), leaderTTL: m.limits.TTL,
+	}}
+}
+
+// Finish returns the state as of [Machine.StartSnapshot]. It may be called once.
+func (p *PendingSnapshot) Finish() *Snapshot {
+	s := p.rest
+	s.records = p.records.Finish(p.guard)
+	return &s
+}
+
+// Cancel drops the snapshot. It has no effect after Finish.
+func (p *PendingSnapshot) Cancel() { p.records.Cancel(p.guard) }
 
 // Encode returns the snapshot as it is stored.
 func (s *Snapshot) Encode() []byte {
