@@ -1,0 +1,74 @@
+import { InvalidError } from "./errors";
+import type { Settings } from "./settings";
+import type { LeadOptions, LockOptions } from "./types";
+
+/** A validated request for a lock. */
+export interface Claim {
+  key: string;
+  ttlMs: number;
+  waitMs: number;
+  graceMs: number;
+  shared: boolean;
+  permits: number;
+  label: string;
+  /** An election retries without limit. */
+  election: boolean;
+}
+
+const maxTtlMs = 366 * 24 * 3600_000;
+
+export function lockClaim(key: string, options: LockOptions, defaults: Pick<Settings, "ttlMs" | "waitMs">): Claim {
+  checkOptions(options, ["ttlMs", "waitMs", "shared", "permits", "label", "signal"]);
+  const { ttlMs = defaults.ttlMs, waitMs = defaults.waitMs, shared = false, permits = 1, label = "" } = options;
+  checkKey(key);
+  checkRange("ttlMs", ttlMs, 1, maxTtlMs);
+  checkRange("waitMs", waitMs, 0, Infinity);
+  checkRange("permits", permits, 1, 2 ** 30);
+  checkLabel("label", label);
+  if (!Number.isInteger(permits)) throw new InvalidError(`permits is ${permits}, must be an integer`);
+  if (typeof shared !== "boolean") throw new InvalidError("shared must be true or false");
+  if (shared && permits > 1) throw new InvalidError("shared cannot be combined with permits");
+  return { key, ttlMs: Math.ceil(ttlMs), waitMs, graceMs: 0, shared, permits, label, election: false };
+}
+
+/** An election is an exclusive lock whose label is the node id, as in the Go package. */
+export function leadClaim(key: string, options: LeadOptions): Claim {
+  checkOptions(options, ["nodeId", "ttlMs", "graceMs", "signal"]);
+  checkLabel("nodeId", options.nodeId);
+  if (options.nodeId === "") throw new InvalidError("nodeId is empty");
+  const claim = lockClaim(key, { ttlMs: options.ttlMs, label: options.nodeId }, { ttlMs: 15_000, waitMs: Infinity });
+  const { graceMs = claim.ttlMs / 5 } = options;
+  checkRange("graceMs", graceMs, 0, claim.ttlMs * 0.48); // leaves time for a renewal and its retries
+  return { ...claim, graceMs, election: true };
+}
+
+export function checkKey(key: string): void {
+  checkText("key", key, 512);
+  if (key === "") throw new InvalidError("key is empty");
+}
+
+export function checkText(name: string, value: unknown, maxBytes: number): void {
+  if (typeof value !== "string" || /\p{Surrogate}/u.test(value))
+    throw new InvalidError(`${name} must be a string of valid Unicode`);
+  if (Buffer.byteLength(value) > maxBytes)
+    throw new InvalidError(`${name} has ${Buffer.byteLength(value)} bytes, must have at most ${maxBytes}`);
+}
+
+/** Refuses a misspelled option, which would otherwise select the default. */
+export function checkOptions(options: unknown, names: string[]): void {
+  if (typeof options !== "object" || options === null || options instanceof AbortSignal) {
+    throw new InvalidError(`the options must be an object with any of: ${names.join(", ")}`);
+  }
+  const unknown = Object.keys(options).find((name) => !names.includes(name));
+  if (unknown) throw new InvalidError(`unknown option ${JSON.stringify(unknown)}, must be one of: ${names.join(", ")}`);
+}
+
+function checkLabel(name: string, label: string): void {
+  checkText(name, label, 128);
+  if (/[^!-~\x80-\uffff]/.test(label)) throw new InvalidError(`${name} must be printable text without spaces`);
+}
+
+function checkRange(name: string, value: unknown, least: number, most: number): void {
+  if (typeof value !== "number") throw new InvalidError(`${name} must be a number`);
+  if (!(value >= least && value <= most)) throw new InvalidError(`${name} is ${value}, must be between ${least} and ${most}`);
+}

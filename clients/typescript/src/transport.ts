@@ -1,0 +1,143 @@
+import { lookup, resolveSrv } from "node:dns/promises";
+import * as http from "node:http";
+import * as https from "node:https";
+import { isIP, isIPv6, type Socket } from "node:net";
+import { connect } from "node:tls";
+import { codeOf, messageOf, UnavailableError } from "./errors";
+import type { Settings } from "./settings";
+import type { Endpoint } from "./url";
+import { Failure, type Message } from "./wire";
+
+/** One address of an endpoint. */
+export interface Target {
+  ip: string;
+  port: number;
+  /** The name for the Host header and the certificate. */
+  host: string;
+}
+
+/** Each lane has its own connections, so that waits cannot take those that renewals need. */
+export type Lane = "renew" | "hold" | "call" | "wait";
+
+export interface Request {
+  target: Target;
+  lane: Lane;
+  /** The service and method, as in LockService/Get. */
+  method: string;
+  body: Message;
+  signal: AbortSignal;
+  /** Called when the request has been written to a connection. */
+  onSent: () => void;
+}
+
+/** All network I/O of a client. */
+export interface Transport {
+  resolve(endpoint: Endpoint): Promise<Target[]>;
+  /** Rejects with a Failure, also after the signal has aborted. */
+  post(request: Request): Promise<{ status: number; body: string }>;
+  close(): void;
+}
+
+export function hostPort(host: string, port: number): string {
+  return `${isIPv6(host) ? `[${host}]` : host}:${port}`;
+}
+
+/** Idle connections are closed before a NAT gateway or a proxy is likely to drop them. */
+const agentOptions = { keepAlive: true, timeout: 30_000 };
+
+export class HttpTransport implements Transport {
+  readonly #settings: Settings;
+  readonly #agents = new Map<Lane, http.Agent>();
+
+  constructor(settings: Settings) {
+    this.#settings = settings;
+  }
+
+  async resolve({ host, port }: Endpoint): Promise<Target[]> {
+    if (port !== 0) return targetsOf(host, port, host);
+    // Certificates must name the configured domain: the SRV targets come from DNS, which is not authenticated.
+    const domain = host.slice(host.indexOf("._tcp.") + "._tcp.".length);
+    const found = await Promise.all(
+      (await resolveSrv(host)).map((record) => targetsOf(record.name, record.port, domain).catch(() => [])),
+    );
+    return found.flat();
+  }
+
+  post({ target, lane, method, body, signal, onSent }: Request): Promise<{ status: number; body: string }> {
+    const { tls, path, token } = this.#settings;
+    const [agent, bearer] = [this.#agent(lane), token()];
+    const options: https.RequestOptions = {
+      agent,
+      signal,
+      method: "POST",
+      host: target.ip,
+      port: target.port,
+      servername: isIP(target.host) ? "" : target.host,
+      path: `${path}/dlm.v1.${method}`,
+      headers: {
+        host: hostPort(target.host, target.port),
+        "content-type": "application/json",
+        ...(bearer ? { authorization: `Bearer ${bearer}` } : {}),
+      },
+    };
+    return new Promise((resolve, reject) => {
+      const fail = (error: unknown): void => {
+        // Whatever broke this connection has probably broken the idle ones too.
+        if (!signal.aborted || signal.reason instanceof Failure) closeIdle(agent, target);
+        reject(classify(error, request.socket));
+      };
+      const request = (tls ? https : http).request(options, (response) => {
+        const chunks: Buffer[] = [];
+        response.on("data", (chunk: Buffer) => chunks.push(chunk)).on("error", fail);
+        response.on("end", () => resolve({ status: response.statusCode ?? 0, body: Buffer.concat(chunks).toString() }));
+      });
+      request.on("error", fail).on("finish", onSent).end(JSON.stringify(body));
+    });
+  }
+
+  close(): void {
+    for (const agent of this.#agents.values()) agent.destroy();
+  }
+
+  #agent(lane: Lane): http.Agent {
+    const { tls } = this.#settings;
+    let agent = this.#agents.get(lane);
+    if (!agent) this.#agents.set(lane, (agent = tls ? tlsAgent(tls) : new http.Agent(agentOptions)));
+    return agent;
+  }
+}
+
+async function targetsOf(name: string, port: number, host: string): Promise<Target[]> {
+  return (await lookup(name, { all: true })).map(({ address }) => ({ ip: address, port, host: host.replace(/\.$/, "") }));
+}
+
+/** Returns an agent that reads the TLS files for each new connection. It resumes no sessions, which would skip those files. */
+function tlsAgent(tls: NonNullable<Settings["tls"]>): https.Agent {
+  return Object.assign(new https.Agent(agentOptions), {
+    createConnection: ({ host, port, servername }: { host: string; port: number; servername: string }) =>
+      connect({ ...tls(servername || host), host, port }).setNoDelay(),
+  });
+}
+
+function closeIdle(agent: http.Agent, { ip, port }: Target): void {
+  for (const [name, sockets = []] of Object.entries(agent.freeSockets)) {
+    if (name.startsWith(`${ip}:${port}:`)) for (const socket of [...sockets]) socket.destroy();
+  }
+}
+
+function classify(error: unknown, socket: Socket | null): Failure {
+  const code = codeOf(error);
+  if (socket && "authorizationError" in socket && socket.authorizationError && socket.authorizationError === code) {
+    return new Failure(new UnavailableError(`${messageOf(error)}; check the parameters ca and server_name`), "refused");
+  }
+  if (code === "EPROTO" || code.startsWith("ERR_SSL_")) {
+    return new Failure(
+      new UnavailableError(`TLS failed; check that the port uses TLS, and the client certificate: ${messageOf(error)}`),
+      "refused",
+      true,
+    );
+  }
+  // This process has no descriptors or ports left, which is not the node's fault.
+  const local = ["EMFILE", "ENFILE"].includes(code);
+  return new Failure(new UnavailableError(messageOf(error)), local ? "busy" : "node", !local && code !== "ECONNREFUSED");
+}

@@ -1,0 +1,79 @@
+/// <reference lib="esnext.disposable" preserve="true" />
+
+export interface CallOptions {
+  /** Cancels the call, which then rejects with the signal's reason. */
+  signal?: AbortSignal | undefined;
+}
+
+export interface TryOptions extends CallOptions {
+  /** How long others wait after this process dies. It does not limit the work. Default: DLM_TTL, or 30 s. */
+  ttlMs?: number | undefined;
+  /** Take a shared lock, which excludes only exclusive ones. */
+  shared?: boolean | undefined;
+  /** Take one permit of a semaphore with this capacity. All callers must name the same capacity. */
+  permits?: number | undefined;
+  /** The first part of the owner: up to 128 bytes without spaces. Default: the client's name on the daemon. */
+  label?: string | undefined;
+}
+
+export interface LockOptions extends TryOptions {
+  /** Reject with HeldError after waiting this long; 0 does not wait. Default: DLM_WAIT, or no limit. */
+  waitMs?: number | undefined;
+}
+
+export interface LeadOptions extends CallOptions {
+  /** What observers see of the leader: up to 128 bytes without spaces. */
+  nodeId: string;
+  /** How long the other nodes wait after the leader dies. Default: 15 s. */
+  ttlMs?: number | undefined;
+  /** The time that the leader gets to stop: a loss is signalled this long before the lease ends. Default: a fifth of the TTL. */
+  graceMs?: number | undefined;
+}
+
+/** A held lock. It is renewed until it is released or lost, and keeps the process alive until then. */
+export interface Lock extends AsyncDisposable {
+  readonly key: string;
+  /** Unique to this acquisition. */
+  readonly owner: string;
+  /** The fencing token: larger than that of every earlier lock on the key. */
+  readonly token: bigint;
+  /** Aborts with a LostError before anyone else can hold the lock, or with a ReleasedError when the release begins. */
+  readonly signal: AbortSignal;
+  /** Whether the lock is held at this moment. */
+  readonly held: boolean;
+  /** How long the lock lasts if no further renewal succeeds; 0 once it has ended. */
+  readonly remainingMs: number;
+  /** Throws the signal's reason unless the lock is held at this moment. */
+  check(): void;
+  /** Frees the key. Rejects with LostError if the lock was lost before. Further calls give the same result. */
+  release(): Promise<void>;
+}
+
+export interface Leader {
+  nodeId: string;
+  /** The fencing token of the leader's lock. */
+  term: bigint;
+}
+
+export interface KeyInfo {
+  key: string;
+  /** The capacity, or 0 if the key is not in use. */
+  permits: number;
+  holders: Holder[];
+  waiters: Waiter[];
+}
+
+export interface Holder {
+  owner: string;
+  token: bigint;
+  shared: boolean;
+  ttlMs: number;
+  heldMs: number;
+  remainingMs: number;
+}
+
+export interface Waiter {
+  owner: string;
+  shared: boolean;
+  waitingMs: number;
+}
