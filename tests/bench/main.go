@@ -4,9 +4,9 @@
 //
 //	go run ./tests/bench -b redis -w 1,2 -json bench.json
 //	go run ./tests/bench -b etcd -w 3 -only dlm-*,mutex
-//	go run ./tests/bench released -b redis,sqlite
+//	go run ./tests/bench released -b redis,sqlite -json released.json
 //	go run ./tests/bench scale -clients 1000 -locks 100000 -ttl 30s
-//	go run ./tests/bench publish docs/BENCHMARKS.md bench.json
+//	go run ./tests/bench publish docs/BENCHMARKS.md bench.json released.json
 //
 // Redis keeps everything in memory. The servers of etcd, PostgreSQL, ZooKeeper and
 // Consul write to the folder for temporary files (TMPDIR) and wait for the disk, as they
@@ -267,7 +267,7 @@ func parent(ctx context.Context, args []string, tb servers.TB, stdout, stderr io
 		return err
 	}
 	r := newReport(set, d.version, began, measured, verdicts)
-	return errors.Join(err, r.write(set.json))
+	return errors.Join(err, writeJSON(set.json, r))
 }
 
 // report is the file that -json asks for.
@@ -344,7 +344,7 @@ func (o outcomes) summarize(w workload, row string) []summary {
 	return list
 }
 
-func (r *report) write(file string) error {
+func writeJSON[T report | releasedReport](file string, r *T) error {
 	text, err := json.MarshalIndent(r, "", "\t")
 	if err != nil {
 		return err

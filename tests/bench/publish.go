@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -34,6 +35,11 @@ var (
 		{w3, "sent", "W3 requests per acquisition"},
 		{w7, "recovery", "W7 recovery, s"},
 	}
+	manyCallersFigures = []figureRef{
+		{w8, "rate", "Pairs/s"},
+		{w8, "pairP50", "Pair p50, µs"},
+		{w8, "pairP99", "p99, µs"},
+	}
 	growthFigures = []figureRef{
 		{w6, "held", "Pair beside 1,000 locks, µs"},
 		{w6, "heldRatio", "×10"},
@@ -41,7 +47,7 @@ var (
 		{w6, "listRatio", "×10"},
 		{w6, "permits", "Pair beside 300 permits, µs"},
 		{w6, "permitsRatio", "×10"},
-		{w6, "waiters", "Hand-over with 300 waiters, µs"},
+		{w6, "waiters", "Hand-over with 100 waiters, µs"},
 		{w6, "waitersRatio", "×10"},
 	}
 )
@@ -59,7 +65,7 @@ func publish(args []string) error {
 	if len(args) < 2 {
 		return errors.New("usage: bench publish PAGE.md REPORT.json [REPORT.json ...]")
 	}
-	results, err := readResults(args[1:])
+	results, released, err := readResults(args[1:])
 	if err != nil {
 		return err
 	}
@@ -70,7 +76,8 @@ func publish(args []string) error {
 	for name, write := range map[string]func(io.Writer){
 		"comparison": func(to io.Writer) { writeFigures(to, results, comparedFigures) },
 		"growth":     func(to io.Writer) { writeFigures(to, results, growthFigures) },
-		"targets":    func(to io.Writer) { writeTargets(to, results) },
+		"callers":    func(to io.Writer) { writeFigures(to, results, manyCallersFigures) },
+		"released":   func(to io.Writer) { writeReleased(to, released) },
 	} {
 		if page, err = replaceSection(page, name, write); err != nil {
 			return fmt.Errorf("%s: %w", args[0], err)
@@ -82,26 +89,33 @@ func publish(args []string) error {
 	return os.WriteFile(args[0], page, 0o644)
 }
 
-func readResults(files []string) (results []storeResults, err error) {
+func readResults(files []string) (results []storeResults, released []releasedSummary, err error) {
 	byStore := make(map[string]storeResults)
 	for _, file := range files {
 		text, err := os.ReadFile(file)
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
-		var r report
+		var r struct {
+			report
+			releasedReport
+		}
 		if err := json.Unmarshal(text, &r); err != nil {
-			return nil, fmt.Errorf("%s: %w", file, err)
+			return nil, nil, fmt.Errorf("%s: %w", file, err)
+		}
+		if r.Released != nil {
+			released = append(released, r.Released...)
+			continue
 		}
 		if stores[r.Store] == nil {
-			return nil, fmt.Errorf("%s: there is no store %q", file, r.Store)
+			return nil, nil, fmt.Errorf("%s: there is no store %q", file, r.Store)
 		}
 		byStore[r.Store] = storeResults{stores[r.Store], r.Servers, append(byStore[r.Store].measured, r.Measurements...)}
 	}
 	for _, name := range slices.Sorted(maps.Keys(byStore)) {
 		results = append(results, byStore[name])
 	}
-	return results, nil
+	return results, released, nil
 }
 
 func replaceSection(page []byte, name string, write func(io.Writer)) ([]byte, error) {
@@ -143,12 +157,20 @@ func writeFigures(to io.Writer, results []storeResults, figures []figureRef) {
 	writeTable(to, heads, lines)
 }
 
-func writeTargets(to io.Writer, results []storeResults) {
-	var verdicts []verdict
-	for _, s := range results {
-		for _, t := range s.store.targets {
-			verdicts = append(verdicts, t.check(s.store, s.measured))
+// writeReleased writes a line for each store. A cell has the figure before the first
+// load, after the last one, and after the rest.
+func writeReleased(to io.Writer, list []releasedSummary) {
+	var lines [][]string
+	for _, s := range list {
+		cells := []string{s.Store, strconv.Itoa(s.Keys)}
+		for _, head := range releasedFigures {
+			cell := "-"
+			if before := s.Before[head]; before != "-" {
+				cell = before + " → " + s.Loaded[head] + " → " + s.Rested[head]
+			}
+			cells = append(cells, cell)
 		}
+		lines = append(lines, cells)
 	}
-	writeVerdicts(to, verdicts)
+	writeTable(to, append([]string{"Store", "Keys"}, releasedFigures...), lines)
 }

@@ -16,12 +16,29 @@ func TestPublish(t *testing.T) {
 		{Row: "mutex", Workload: w2, Figures: figures{"rate": 200}},
 		{Row: "dlm-etcd", Workload: w2, Figures: figures{"rate": 100}},
 	}}
-	const sections = "kept\n<!-- comparison -->\nold\n<!-- /comparison --><!-- growth -->\n<!-- /growth --><!-- targets -->\n<!-- /targets -->"
-	if err := errors.Join(r.write(file), os.WriteFile(page, []byte(sections), 0o600), publish([]string{page, file})); err != nil {
+	raftFile, releasedFile := filepath.Join(dir, "raft.json"), filepath.Join(dir, "released.json")
+	raft := report{Store: "raft", Servers: "three", Measurements: outcomes{
+		{Row: "dlm-json", Workload: w2, Figures: figures{"rate": 50}},
+		{Row: "dlm-raft-x16", Workload: w8, Figures: figures{"rate": 900, "pairP50": 10, "pairP99": 20}},
+	}}
+	cells := func(data string) map[string]string {
+		return map[string]string{"Data, MiB": data, "Server memory, MiB": "-"}
+	}
+	released := releasedReport{[]releasedSummary{{"redis", 7, cells("1"), cells("9"), cells("2")}}}
+	sections := "kept\n"
+	for _, name := range []string{"comparison", "callers", "growth", "released"} {
+		sections += "<!-- " + name + " -->\nold\n<!-- /" + name + " -->"
+	}
+	err := errors.Join(writeJSON(file, &r), writeJSON(raftFile, &raft), writeJSON(releasedFile, &released),
+		os.WriteFile(page, []byte(sections), 0o600), publish([]string{page, file, raftFile, releasedFile}))
+	if err != nil {
 		t.Fatal(err)
 	}
 	for name, parts := range map[string][]string{
-		"page.md":             {"kept\n<!-- comparison -->\n| Store |", "| dlm-etcd | - | - | 100 |", "| 0.50 (100 / 200) | no |"},
+		"page.md": {
+			"kept\n<!-- comparison -->\n| Store |", "| dlm-etcd | - | - | 100 |", "| dlm-json | - | - | 50 |",
+			"| three | dlm-raft-x16 | 900 | 10 | 20 |\n<!-- /callers -->", "| redis | 7 | 1 → 9 → 2 | - |",
+		},
 		"images/bench-w2.svg": {"etcd &lt;3&gt;", `width="420"`, `width="210"`},
 	} {
 		text, err := os.ReadFile(filepath.Join(dir, name))

@@ -18,8 +18,23 @@ import (
 // releasedCommand measures each store after it has seen many distinct keys.
 const releasedCommand = "released"
 
-var releasedHeads = []string{
-	"Store", "Released keys", "Idle, s", "Data, MiB", "Server memory, MiB", "Disk, MiB", "Client heap, MiB", "List, ms", "Pair p50, µs",
+var (
+	releasedFigures = []string{"Data, MiB", "Server memory, MiB", "Disk, MiB", "Client heap, MiB", "List, ms", "Pair p50, µs"}
+	releasedHeads   = append([]string{"Store", "Released keys", "Idle, s"}, releasedFigures...)
+)
+
+// releasedReport is the file that -json asks for. It omits stores that failed.
+type releasedReport struct {
+	Released []releasedSummary `json:"released"`
+}
+
+// releasedSummary has a store's first row and its last two, each by releasedHeads.
+type releasedSummary struct {
+	Store  string            `json:"store"`
+	Keys   int               `json:"keys"`
+	Before map[string]string `json:"before"`
+	Loaded map[string]string `json:"loaded"`
+	Rested map[string]string `json:"rested"`
 }
 
 // releasedSettings are the flags of releasedCommand.
@@ -27,6 +42,7 @@ type releasedSettings struct {
 	kinds        []releasedKind
 	totals       []int
 	budget, rest time.Duration
+	json         string
 }
 
 func parseReleased(args []string, stderr io.Writer) (*releasedSettings, error) {
@@ -37,6 +53,7 @@ func parseReleased(args []string, stderr io.Writer) (*releasedSettings, error) {
 	flags.Func("keys", "rising `counts` of keys at which to measure (default 100000,1000000)", set.setTotals)
 	flags.DurationVar(&set.budget, "budget", 35*time.Second, "longest load of one store for one count")
 	flags.DurationVar(&set.rest, "rest", 90*time.Second, "shortest idle time before the second measurement")
+	flags.StringVar(&set.json, "json", "", "write a summary for publish to this `file`")
 	switch err := flags.Parse(args); {
 	case errors.Is(err, flag.ErrHelp):
 		return nil, err
@@ -104,13 +121,19 @@ func measureReleased(ctx context.Context, args []string, tb servers.TB, stdout, 
 	forEach(func(r *releasedRun) error { return r.measureAfter(ctx, set.rest) })
 
 	var lines [][]string
+	report := &releasedReport{Released: []releasedSummary{}}
 	for _, r := range runs {
 		if lines = append(lines, r.lines...); r.err != nil {
 			err = errors.Join(err, fmt.Errorf("%s: %w", r.name, r.err))
+		} else {
+			report.Released = append(report.Released, r.summary())
 		}
 	}
 	writeTable(stdout, releasedHeads, lines)
-	return err
+	if set.json == "" {
+		return err
+	}
+	return errors.Join(err, writeJSON(set.json, report))
 }
 
 // releasedRun is the measurement of one store.
@@ -172,6 +195,18 @@ func (r *releasedRun) measureAfter(ctx context.Context, rest time.Duration) erro
 	r.lines = append(r.lines, line)
 	fmt.Fprintln(r.log, r.name, line[1:])
 	return nil
+}
+
+func (r *releasedRun) summary() releasedSummary {
+	byHead := func(line int) map[string]string {
+		cells := make(map[string]string)
+		for i, head := range releasedHeads {
+			cells[head] = r.lines[line][i]
+		}
+		return cells
+	}
+	last := len(r.lines) - 1
+	return releasedSummary{r.name, r.keys, byHead(0), byHead(last - 1), byHead(last)}
 }
 
 func showMiB(bytes float64) string { return show(math.Round(100*bytes/(1<<20)) / 100) }

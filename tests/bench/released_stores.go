@@ -113,7 +113,7 @@ func releasedConsul(tb servers.TB) releasedStore {
 }
 
 func releasedRaft(tb servers.TB) releasedStore {
-	node := servers.StartDLMCluster(tb, 1, servers.DLMConfig{})[0]
+	node := servers.StartDLMCluster(tb, 1, servers.DLMConfig{Program: os.Getenv(serverVariable)})[0]
 	return releasedStore{url: "dlm://" + node.Addr(), pid: node.Pid(), dir: node.DataDir()}
 }
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,7 +15,8 @@ func TestReleasedKeysTable(t *testing.T) {
 	t.Parallel()
 	names := longtest.Pick([]string{"redis", "memory"}, releasedNames())
 	var out bytes.Buffer
-	args := []string{releasedCommand, "-b", strings.Join(names, ","), "-keys", "20,50", "-rest", "0s", "-budget", "1h"}
+	file := filepath.Join(t.TempDir(), "released.json")
+	args := []string{releasedCommand, "-json", file, "-b", strings.Join(names, ","), "-keys", "20,50", "-rest", "0s", "-budget", "1h"}
 	if code := Main(t.Context(), args, &out, logWriter{t}); code != 0 {
 		t.Fatalf("exit code %d:\n%s", code, &out)
 	}
@@ -36,6 +38,16 @@ func TestReleasedKeysTable(t *testing.T) {
 		}
 		if want := keys[i%len(keys)]; cells[1] != want {
 			t.Errorf("row %q: want %s keys", line, want)
+		}
+	}
+	_, summaries, err := readResults([]string{file})
+	if err != nil || len(summaries) != len(names) {
+		t.Fatalf("the report has %v, %v", summaries, err)
+	}
+	for i, s := range summaries {
+		const head = "Released keys"
+		if s.Store != names[i] || s.Keys != 50 || s.Before[head] != "0" || s.Loaded[head] != "50" || s.Rested[head] != "50" {
+			t.Errorf("summary %+v, want the first and last rows of %s", s, names[i])
 		}
 	}
 }

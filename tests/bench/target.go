@@ -75,10 +75,6 @@ func (t target) check(s *store, o outcomes) verdict {
 // printTargets writes the figures that the project has set itself.
 func printTargets(to io.Writer, list []verdict) {
 	fmt.Fprint(to, "\n### Targets\n\n")
-	writeVerdicts(to, list)
-}
-
-func writeVerdicts(to io.Writer, list []verdict) {
 	var lines [][]string
 	for _, v := range list {
 		lines = append(lines, []string{v.Figure, v.Wanted, v.Measured, v.OK})

@@ -18,7 +18,7 @@ const (
 )
 
 // growth is W6: the cost of one operation at some size and at ten times that
-// size. The sizes are 1,000 held locks, 300 permits and 300 waiters. A ratio
+// size. The sizes are 1,000 held locks, 300 permits and 100 waiters. A ratio
 // of 1 means that the cost is flat.
 func (f *run) growth(ctx context.Context) error {
 	ours, ok := f.locker.(dlmRow)
@@ -26,7 +26,7 @@ func (f *run) growth(ctx context.Context) error {
 		return errUnfit
 	}
 	g := &growthRun{m: ours.manager(0), prefix: prefix(w6)}
-	locks, perKey := scaledCount(1000, f.scale, 10), scaledCount(300, f.scale, 5)
+	locks, permits, waiters := scaledCount(1000, f.scale, 10), scaledCount(300, f.scale, 5), scaledCount(100, f.scale, 5)
 	for _, factor := range []int{1, growthFactor} {
 		for _, step := range []struct {
 			figure    string
@@ -36,8 +36,8 @@ func (f *run) growth(ctx context.Context) error {
 		}{
 			{"held", true, locks, g.pairBesideLocks},
 			{"list", true, locks, g.listPerLock},
-			{"permits", g.m.Properties().Permits, perKey, g.pairBesidePermits},
-			{"waiters", g.m.Properties().FairQueue, perKey, g.handOver},
+			{"permits", g.m.Properties().Permits, permits, g.pairBesidePermits},
+			{"waiters", g.m.Properties().FairQueue, waiters, g.handOver},
 		} {
 			if !step.supported {
 				continue
