@@ -49,6 +49,7 @@ func New(ctx context.Context, endpoints []string, opts *Options) (*Backend, erro
 	}
 	b := &Backend{nodes: newSelector(slices.Clone(endpoints), options), acquiring: make(map[string][]*call)}
 	b.batcher = flow.NewBatcher(maxBatch, maxBatchesInFlight, func(take func() []*call) { b.send(take()) })
+	b.batcher.SerializeFrom(largeBatch)
 	n, err := b.nodes.await(ctx)
 	if err != nil {
 		b.nodes.close()

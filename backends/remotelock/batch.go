@@ -12,11 +12,15 @@ import (
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/apiconv"
+	"github.com/go-dlm/dlm/internal/backend/batch"
 )
 
 const (
 	maxBatch           = apiconv.MaxSteps / 2
 	maxBatchesInFlight = 2
+	// largeBatch is the size from which a batch is in flight alone. Two such batches
+	// would take turns in the log, and each entry costs every node a disk sync.
+	largeBatch = 4
 )
 
 // call is one or more steps that travel in the same request.
@@ -25,7 +29,7 @@ type call struct {
 	owners []string    // for which the steps acquire
 	taken  atomic.Bool // by the sender, or by a caller that gave up first
 
-	done    chan struct{}
+	reply   batch.Reply
 	results []*dlmv1.StepResult
 	err     error
 }
@@ -51,7 +55,8 @@ func (b *Backend) submit(ctx context.Context, steps []*dlmv1.Step, owners []stri
 	if _, err := b.nodes.get(ctx); err != nil {
 		return nil, err
 	}
-	c := &call{steps: steps, owners: owners, done: make(chan struct{})}
+	c := &call{steps: steps, owners: owners, reply: batch.NewReply()}
+	defer c.reply.Leave()
 	b.mu.Lock()
 	for _, owner := range owners {
 		b.acquiring[owner] = append(b.acquiring[owner], c)
@@ -61,7 +66,7 @@ func (b *Backend) submit(ctx context.Context, steps []*dlmv1.Step, owners []stri
 		b.finish([]*call{c}, driver.ErrClosed)
 	}
 	select {
-	case <-c.done:
+	case <-c.reply.Ready():
 		return c.results, c.err
 	case <-ctx.Done():
 		if !c.taken.Swap(true) {
@@ -138,6 +143,15 @@ func (b *Backend) roundTrip(n *node, steps []*dlmv1.Step) ([]*dlmv1.StepResult, 
 }
 
 func (b *Backend) finish(calls []*call, err error) {
+	b.forget(calls)
+	for _, c := range calls {
+		c.err = err
+	}
+	batch.Deliver(b.batcher, calls, func(c *call) batch.Reply { return c.reply })
+}
+
+// forget lets releases for the calls' owners proceed.
+func (b *Backend) forget(calls []*call) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, c := range calls {
@@ -147,7 +161,5 @@ func (b *Backend) finish(calls []*call, err error) {
 				delete(b.acquiring, owner)
 			}
 		}
-		c.err = err
-		close(c.done)
 	}
 }

@@ -27,7 +27,7 @@ func (b *Backend) awaitAcquisitions(ctx context.Context, owner string) error {
 	b.mu.Unlock()
 	for _, c := range calls {
 		select {
-		case <-c.done:
+		case <-c.reply.Ready():
 		case <-ctx.Done():
 			return apiconv.NotApplied(ctx.Err())
 		}

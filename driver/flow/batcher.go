@@ -27,6 +27,7 @@ const (
 // Create a Batcher with [NewBatcher]. It is safe for concurrent use.
 type Batcher[C comparable] struct {
 	most, underWayMost int
+	serialFrom         int // see SerializeFrom
 	send               func(take func() []C)
 	tasks              sync.WaitGroup
 
@@ -36,6 +37,7 @@ type Batcher[C comparable] struct {
 	keys     map[string]struct{} // of the calls in the queue
 	underWay []*request
 	starting bool // a goroutine has been started that will take from the queue
+	holds    int
 	timer    *time.Timer
 	crowded  time.Time // when calls last went together
 }
@@ -47,7 +49,10 @@ type queued[C comparable] struct {
 }
 
 // request is a request in flight.
-type request struct{ since time.Time }
+type request struct {
+	since time.Time
+	calls int // of a batch, once it is taken
+}
 
 // NewBatcher returns a Batcher that groups concurrent calls and passes each group to
 // send. A batch has at most maxBatch calls, all for different keys. Calls are queued
@@ -60,6 +65,35 @@ type request struct{ since time.Time }
 // panic.
 func NewBatcher[C comparable](maxBatch, maxInFlight int, send func(take func() []C)) *Batcher[C] {
 	return &Batcher[C]{most: maxBatch, underWayMost: maxInFlight, send: send, keys: make(map[string]struct{})}
+}
+
+// SerializeFrom makes calls queue while a batch of at least this many calls is in
+// flight, unless they fill a batch. It suits a store that has a high cost per request
+// and serves one at a time. Call it before Enter.
+func (b *Batcher[C]) SerializeFrom(calls int) { b.serialFrom = calls }
+
+// Hold queues new calls, and starts no request, until release is called. A sender
+// holds the Batcher while it wakes the callers of a batch. Many of them make their next
+// call at once, and the first would otherwise be sent alone. A hold must be brief.
+func (b *Batcher[C]) Hold() (release func()) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.holds++
+	return func() {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		b.holds--
+		b.start(time.Now())
+	}
+}
+
+// hasRoom reports whether another request may start. The mutex is held.
+func (b *Batcher[C]) hasRoom() bool {
+	if b.holds > 0 || len(b.underWay) >= b.underWayMost {
+		return false
+	}
+	return b.serialFrom <= 0 || len(b.queue) >= b.most ||
+		!slices.ContainsFunc(b.underWay, func(r *request) bool { return r.calls >= b.serialFrom })
 }
 
 // Enter submits a call for a key. If end is not nil, the caller must send the call
@@ -78,7 +112,7 @@ func (b *Batcher[C]) Enter(key string, call C) (end func(), err error) {
 		// It would have to wait for the request after the next.
 		return func() {}, nil
 	}
-	if len(b.queue) == 0 && len(b.underWay) < b.underWayMost && !b.starting && now.Sub(b.crowded) > crowd {
+	if len(b.queue) == 0 && b.hasRoom() && !b.starting && now.Sub(b.crowded) > crowd {
 		r := b.begin(now)
 		return func() { b.end(r) }, nil
 	}
@@ -123,11 +157,11 @@ func (b *Batcher[C]) end(r *request) {
 
 // start makes sure that what is in the queue is sent. The mutex is held.
 func (b *Batcher[C]) start(now time.Time) {
-	if len(b.queue) == 0 || b.starting || b.closed {
+	if len(b.queue) == 0 || b.starting || b.holds > 0 || b.closed {
 		return
 	}
 	b.prune(now)
-	if len(b.underWay) < b.underWayMost {
+	if b.hasRoom() {
 		b.starting = true
 		r := b.begin(now)
 		b.tasks.Go(func() { b.carry(r) })
@@ -164,7 +198,7 @@ func (b *Batcher[C]) take(r *request) []C {
 	}
 	b.queue = slices.Delete(b.queue, 0, n)
 	b.starting = false
-	r.since = now
+	r.since, r.calls = now, n
 	if n > 1 {
 		b.crowded = now
 	}

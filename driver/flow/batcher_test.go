@@ -213,6 +213,47 @@ func TestBatcher(t *testing.T) {
 			<-s.enter(t, "b").done
 			s.want(t, "b")
 		}},
+		{"calls made during a hold share a request", func(t *testing.T, s *store) {
+			first, second := s.Hold(), s.Hold()
+			a, b := s.enter(t, "a"), s.enter(t, "b")
+			first()
+			time.Sleep(2 * stalled)
+			s.want(t)
+			start := time.Now()
+			second()
+			<-a.done
+			<-b.done
+			if d := time.Since(start); d != delay {
+				t.Errorf("it took %v", d)
+			}
+			s.want(t, "(a b)")
+		}},
+		{"a large batch is in flight alone, until it stalls or the next is full", func(t *testing.T, s *store) {
+			s.SerializeFrom(3)
+			over := make(chan struct{})
+			defer close(over)
+			s.hang["(x y z)"] = func() { <-over }
+			for _, tc := range []struct {
+				inFlight, next string
+				wait           time.Duration
+			}{{"ab", "A", 0}, {"abc", "A", delay}, {"abc", "ABCDEFGHIJ", 0}, {"xyz", "A", stalled}} {
+				var last *call
+				for _, names := range []string{tc.inFlight, tc.next} {
+					release := s.Hold()
+					for _, name := range names {
+						last = s.enter(t, string(name))
+					}
+					release()
+					synctest.Wait()
+				}
+				start := time.Now()
+				<-last.done
+				if got := time.Since(start) - delay; got != tc.wait {
+					t.Errorf("%s waited %v behind %s, want %v", tc.next, got, tc.inFlight, tc.wait)
+				}
+				synctest.Wait()
+			}
+		}},
 		{"closing", func(t *testing.T, s *store) {
 			s.busy(t)
 			a, b := s.enter(t, "a"), s.enter(t, "b")

@@ -48,9 +48,9 @@ type call[Req, Res any] struct {
 	req     Req
 	request *request // nil until the call is sent
 
-	done chan struct{}
-	res  Res
-	err  error
+	reply Reply
+	res   Res
+	err   error
 }
 
 // request is a batch in flight.
@@ -70,7 +70,7 @@ func New[Req, Res any](cfg Config[Req, Res]) *Sender[Req, Res] {
 // Do sends a call and returns its result. If ctx ends before the call is sent,
 // it never will be, and the error matches [driver.ErrNotApplied].
 func (s *Sender[Req, Res]) Do(ctx context.Context, key string, req Req) (res Res, err error) {
-	c := &call[Req, Res]{ctx: ctx, req: req, done: make(chan struct{})}
+	c := &call[Req, Res]{ctx: ctx, req: req, reply: NewReply()}
 	end, err := s.queue.Enter(key, c)
 	if err != nil {
 		return res, err
@@ -80,11 +80,12 @@ func (s *Sender[Req, Res]) Do(ctx context.Context, key string, req Req) (res Res
 		return s.sendAlone(ctx, req)
 	}
 	select {
-	case <-c.done:
+	case <-c.reply.Ready():
 	case <-ctx.Done():
-		if err := s.abandon(c); err != nil {
-			return res, err
-		}
+		err = s.abandon(c)
+	}
+	if c.reply.Leave(); err != nil {
+		return res, err
 	}
 	if errors.Is(c.err, ErrSendAlone) {
 		return s.sendAlone(ctx, req)
@@ -109,7 +110,7 @@ func (s *Sender[Req, Res]) abandon(c *call[Req, Res]) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	select {
-	case <-c.done:
+	case <-c.reply.Ready():
 		return nil
 	default:
 	}
@@ -131,8 +132,8 @@ func (s *Sender[Req, Res]) send(take func() []*call[Req, Res]) {
 		if c.err = err; err == nil {
 			c.res = results[i]
 		}
-		close(c.done)
 	}
+	Deliver(s.queue, calls, func(c *call[Req, Res]) Reply { return c.reply })
 }
 
 // claim marks calls as sent. It drops those whose callers may already have left.
@@ -167,7 +168,7 @@ func (s *Sender[Req, Res]) sendMany(ctx context.Context, calls []*call[Req, Res]
 func (s *Sender[Req, Res]) Close() {
 	for _, c := range s.queue.Close() {
 		c.err = driver.ErrClosed
-		close(c.done)
+		c.reply.Send()
 	}
 	s.cancel()
 }
