@@ -10,9 +10,16 @@ import (
 )
 
 func (b *Backend) acquire(ctx context.Context, op state.Op) ([]driver.Lease, error) {
+	return grantedLeases(b.apply(ctx, b.withTicketLife(op)), max(len(op.Requests), 1))
+}
+
+func (b *Backend) withTicketLife(op state.Op) state.Op {
 	op.TicketLife = lockrules.TicketLife(b.window)
-	result := b.apply(ctx, op)
-	if want := max(len(op.Requests), 1); result.Err == nil && len(result.Leases) != want {
+	return op
+}
+
+func grantedLeases(result state.Result, want int) ([]driver.Lease, error) {
+	if result.Err == nil && len(result.Leases) != want {
 		return nil, fmt.Errorf("raftlock: the leader sent %d leases for %d keys", len(result.Leases), want)
 	}
 	return result.Leases, result.Err

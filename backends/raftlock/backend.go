@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/go-dlm/dlm"
@@ -67,10 +68,14 @@ func (b *Backend) Close() error {
 }
 
 func (b *Backend) apply(ctx context.Context, op state.Op) state.Result {
+	return b.applyAll(ctx, []state.Op{op})[0]
+}
+
+func (b *Backend) applyAll(ctx context.Context, ops []state.Op) []state.Result {
 	if err := context.Cause(b.open); err != nil {
-		return state.Result{Err: err}
+		return slices.Repeat([]state.Result{{Err: err}}, len(ops))
 	}
-	return b.node.apply(ctx, op)
+	return b.node.applyAll(ctx, ops)
 }
 
 func (b *Backend) forward(ctx context.Context, req link.Request) (*link.Response, error) {

@@ -174,18 +174,7 @@ func prepareRetry(ops []state.Op) bool {
 
 // apply commits one step.
 func (n *Node) apply(ctx context.Context, op state.Op) state.Result {
-	if err := op.Validate(); err != nil {
-		return state.Result{Err: err}
-	}
-	for {
-		resp, err := n.forward(ctx, link.Request{Ops: []state.Op{op}})
-		if err != nil {
-			return state.Result{Err: err}
-		}
-		if op.After = resp.Results[0].EndedAt; op.After == 0 {
-			return resp.Results[0]
-		}
-	}
+	return n.applyAll(ctx, []state.Op{op})[0]
 }
 
 // catchUp waits until this node has applied all that was committed before the call.

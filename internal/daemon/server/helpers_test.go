@@ -50,7 +50,7 @@ func start(t *testing.T, cfg server.Config, clients ...string) *fixture {
 		f.file = daemontest.File(t, strings.Join(clients, ""))
 	}
 	f.auth = daemontest.Auth(t, f.file)
-	cfg.Backend, cfg.Auth, cfg.Audit = f.store, f.auth, slog.New(slog.NewTextHandler(&f.audit, nil))
+	cfg.Backend, cfg.Auth, cfg.Audit = runner{Backend: f.store}, f.auth, slog.New(slog.NewTextHandler(&f.audit, nil))
 	f.Server = daemontest.Start(t, cfg)
 	return f
 }

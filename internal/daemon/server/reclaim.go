@@ -21,11 +21,16 @@ const (
 // nodes, so a client at its quota first has some of its locks verified.
 func (s *store) reserve(ctx context.Context, client *access.Client, req driver.Request) (*claim, error) {
 	for {
-		c, err := s.ledger.reserve(client, claimID{req.Key, client.Bind(req.Owner)}, client.Bind(req.Manager), req.Enqueue)
+		c, err := s.reserveNow(client, req)
 		if !errors.Is(err, apiconv.ErrQuotaExceeded) || !s.reclaim(ctx, client) {
 			return c, err
 		}
 	}
+}
+
+// reserveNow is reserve without the verification.
+func (s *store) reserveNow(client *access.Client, req driver.Request) (*claim, error) {
+	return s.ledger.reserve(client, claimID{req.Key, client.Bind(req.Owner)}, client.Bind(req.Manager), req.Enqueue)
 }
 
 // reclaim reports whether it found locks that the store no longer has. A client's

@@ -25,6 +25,7 @@ import (
 	"github.com/go-dlm/dlm/api/dlm/v1/dlmv1connect"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/apiconv"
+	"github.com/go-dlm/dlm/internal/backend/batch"
 	"github.com/go-dlm/dlm/internal/daemon/access"
 )
 
@@ -120,6 +121,7 @@ func NewWithoutAPI(cfg Config) *Server {
 	s.hub = newHub(claims)
 	s.metrics = newMetrics(cfg.Registry, claims, &s.connections)
 	s.store = &store{backend: cfg.Backend, cluster: cfg.Cluster, props: cfg.Backend.Properties(), ledger: claims, hub: s.hub, metrics: s.metrics}
+	s.store.runner, _ = cfg.Backend.(batch.Runner)
 	s.http = s.newHTTPServer()
 	return s
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/apiconv"
+	"github.com/go-dlm/dlm/internal/backend/batch"
 	"github.com/go-dlm/dlm/internal/daemon/access"
 )
 
@@ -20,7 +21,8 @@ import (
 // its arguments, checks permissions and quotas, and binds owners to the client.
 type store struct {
 	backend driver.Backend
-	cluster Cluster // or nil
+	runner  batch.Runner // the backend, or nil
+	cluster Cluster      // or nil
 	props   driver.Properties
 	ledger  *ledger
 	hub     *hub
@@ -59,15 +61,23 @@ func (s *store) claim(
 		defer func() { s.ledger.settle(c, err == nil, s.lifetime(bound[i], err)) }()
 	}
 	if leases, err = call(bound); err != nil {
-		if s.cluster != nil {
-			err = s.cluster.Classify(err)
-		}
-		return nil, unbindError(client, err)
+		return nil, s.claimError(client, err)
 	}
 	for i := range leases {
 		leases[i].Owner = client.Unbind(leases[i].Owner)
 	}
 	return leases, nil
+}
+
+// claimError converts the result of an acquisition for the client.
+func (s *store) claimError(client *access.Client, err error) error {
+	if err == nil {
+		return nil
+	}
+	if s.cluster != nil {
+		err = s.cluster.Classify(err)
+	}
+	return unbindError(client, err)
 }
 
 func (s *store) bind(client *access.Client, req driver.Request) driver.Request {
@@ -174,16 +184,23 @@ func (s *store) extend(ctx context.Context, batch []driver.Renewal) {
 
 func (s *store) release(ctx context.Context, lease driver.Lease) (err error) {
 	defer s.metrics.observe("release", time.Now(), &err)
-	client, since := access.FromContext(ctx), s.ledger.sequence.Load()
-	if err := checkLease(client, lease); err != nil {
+	since := s.ledger.sequence.Load()
+	if lease, err = bindRelease(access.FromContext(ctx), lease); err != nil {
 		return err
 	}
-	lease.Owner, lease.TTL = client.Bind(lease.Owner), min(max(lease.TTL, 0), client.MaxTTL)
 	if err := s.backend.Release(ctx, lease); err != nil {
 		return err
 	}
 	s.ledger.released(claimID{lease.Key, lease.Owner}, since)
 	return nil
+}
+
+func bindRelease(client *access.Client, lease driver.Lease) (driver.Lease, error) {
+	if err := checkLease(client, lease); err != nil {
+		return driver.Lease{}, err
+	}
+	lease.Owner, lease.TTL = client.Bind(lease.Owner), min(max(lease.TTL, 0), client.MaxTTL)
+	return lease, nil
 }
 
 func (s *store) downgrade(ctx context.Context, lease driver.Lease) (err error) {

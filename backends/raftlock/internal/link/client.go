@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/go-dlm/dlm/backends/raftlock/internal/state"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/wire"
 	"github.com/go-dlm/dlm/internal/backend/events"
 )
@@ -142,7 +143,7 @@ func (c *Client) Do(ctx context.Context, req Request) (resp *Response, sent bool
 	}
 	defer func() { <-slots }()
 	req.id = c.lastID.Add(1)
-	call := &pendingCall{frame: wire.Frame(requestFormat.Encode(req.layout)), response: make(chan *Response, 1)}
+	call := &pendingCall{frame: wire.Frame(requestFormat.EncodeSized(state.SizeHint(len(req.Ops)), req.layout)), response: make(chan *Response, 1)}
 	c.mu.Lock()
 	c.pending[req.id] = call
 	c.mu.Unlock()

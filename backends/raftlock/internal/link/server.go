@@ -146,7 +146,7 @@ func (s *Server) encode(r *reply) []byte {
 	if r.query != nil {
 		r.Keys = s.query(*r.query)
 	}
-	data := responseFormat.Encode(r.layout)
+	data := responseFormat.EncodeSized(state.SizeHint(len(r.Results)+len(r.events)), r.layout)
 	if len(data) > maxResponseSize {
 		data = responseFormat.Encode((&Response{id: r.id, Err: errTooLarge}).layout)
 	}
@@ -183,7 +183,6 @@ func (b *Batch) Empty() bool { return len(b.calls) == 0 }
 func (b *Batch) add(c *call) {
 	// The call of a link that has ended may have been retried already.
 	if c.from.ctx.Err() == nil {
-		b.Ops = append(b.Ops, c.Ops...)
 		b.calls = append(b.calls, c)
 		b.size += c.size
 	}
@@ -203,6 +202,11 @@ func (s *Server) Next(tick <-chan time.Time) *Batch {
 	for b.size < batchSize && len(s.calls) > 0 {
 		b.add(<-s.calls)
 	}
+	ops := make([][]state.Op, len(b.calls))
+	for i, c := range b.calls {
+		ops[i] = c.Ops
+	}
+	b.Ops = slices.Concat(ops...)
 	return b
 }
 

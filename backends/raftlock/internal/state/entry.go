@@ -92,8 +92,11 @@ func (e *Entry) Encode() []byte {
 	for i := range e.Ops {
 		format.Version = max(format.Version, e.Ops[i].Kind.Version())
 	}
-	return format.Encode(e.layout)
+	return format.EncodeSized(SizeHint(len(e.Ops)), e.layout)
 }
+
+// SizeHint estimates the encoded size of this many typical steps, results or events.
+func SizeHint(count int) int { return 64 + 160*count }
 
 // DecodeEntry reverses [Entry.Encode].
 func DecodeEntry(data []byte) (*Entry, error) {
