@@ -37,4 +37,11 @@ var slowMutants = []mutant{
 		new:  "holding: newPool(stallGrace)",
 		pkg:  "./internal/daemon/server", test: "^TestStuckCallerCostsNoLock$/^unsent_Batch$",
 	},
+	{
+		name: "slow/renewals-of-many-connections-are-refused",
+		file: "internal/daemon/server/guard.go",
+		old:  "limit += int(s.connections.Load())",
+		new:  "",
+		pkg:  "./internal/daemon/server", test: "^TestEachConnectionMayWaitForARenewal$",
+	},
 }

@@ -10,3 +10,6 @@ const MaxSteps = maxSteps
 
 // Handler serves requests without a connection.
 func (s *Server) Handler() http.Handler { return s.http.Handler }
+
+// AddConnections counts connections that a test does not open.
+func (s *Server) AddConnections(n int64) { s.connections.Add(n) }

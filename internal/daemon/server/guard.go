@@ -35,6 +35,11 @@ func (s *Server) guard(next http.Handler) http.Handler {
 		case dlmv1connect.ClusterServiceSnapshotProcedure, dlmv1connect.ClusterServiceAddMemberProcedure:
 			prepareLongCall(w, r)
 		}
+		if p == e.budget.holding {
+			// Thousands of processes may share a name, and all wait during an election.
+			// Refusing them would only add their retries to the load.
+			limit += int(s.connections.Load())
+		}
 		if !p.enter(&e.slot, limit) {
 			s.reject(w, r, apiconv.Refusef(sentinel, "client %q has %d %s", client.Name, limit, what))
 			return

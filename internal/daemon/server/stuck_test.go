@@ -246,6 +246,20 @@ func TestStuckCallerCostsNoLock(t *testing.T) {
 	}
 }
 
+func TestEachConnectionMayWaitForARenewal(t *testing.T) {
+	t.Parallel()
+	const connections, lease = 100, `{"key":"slow","owner":"x","token":1,"ttl":"1s"}`
+	for method, body := range map[string]string{"DriverService/Batch": steps(`{"extend":` + lease + `}`), "LockService/Extend": lease} {
+		runOffline(t, method, server.DefaultLimits(), func(o *offline) {
+			o.AddConnections(connections)
+			o.jam(server.MaxRequests+connections-1, method, body)
+			o.succeedAtOnce("DriverService/Info", "{}")
+			o.jam(1, method, body)
+			o.call(method, body).want(o.t, http.StatusTooManyRequests, "1124 requests in progress")
+		})
+	}
+}
+
 func TestFloodOfSingleCallsWaitsItsTurn(t *testing.T) {
 	for method, body := range map[string]string{
 		"Extend":  `{"key":"slow","owner":"x","token":1,"ttl":"1s"}`,
