@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Installs the development dependencies of clients/typescript, unless they match
-# its lock file already.
+# its lock file already. With the argument "agent", it also compiles the test agent,
+# unless that is up to date.
 set -euo pipefail
 cd "$(dirname "$0")/../clients/typescript"
 
@@ -12,4 +13,9 @@ installed=node_modules/.installed-lock.json
 if ! cmp -s package-lock.json $installed; then
 	npm ci --ignore-scripts --no-audit --no-fund --prefer-offline >&2
 	cp package-lock.json $installed
+fi
+
+agent=build/test/agent.js
+if [[ ${1:-} == agent && (! -e $agent || -n $(find src test tsconfig.json -newer $agent)) ]]; then
+	node_modules/.bin/tsc --noCheck >&2 # make check checks the types
 fi

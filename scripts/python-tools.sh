@@ -31,7 +31,7 @@ fi
 if [[ ! -e $dir/installed ]]; then
 	echo "python-tools: installing ${packages[*]}" >&2
 	if ! install >&2; then
-		echo "python-tools: cannot install the tools. Install micromamba, or Python 3.10 or later" \
+		echo "python-tools: cannot install the tools. Install micromamba, or Python 3.11 or later" \
 			"with venv and pip (on Debian: python3-venv), and check that it reaches its packages." >&2
 		exit 1
 	fi

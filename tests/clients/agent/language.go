@@ -28,10 +28,7 @@ func Build() error {
 	if _, err := pythonTools(); err != nil {
 		return err
 	}
-	if _, err := runInRoot("scripts/node-tools.sh"); err != nil {
-		return err
-	}
-	_, err := runInRoot("npm", "--prefix", "clients/typescript", "run", "build")
+	_, err := runInRoot("scripts/node-tools.sh", "agent")
 	return err
 }
 

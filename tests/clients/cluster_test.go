@@ -1,0 +1,102 @@
+package clients_test
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/go-dlm/dlm"
+	_ "github.com/go-dlm/dlm/backends/remotelock"
+	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/internal/daemon/daemontest"
+	"github.com/go-dlm/dlm/tests/servers"
+)
+
+var must = daemontest.Must
+
+// dlmPath is the command, built once.
+var dlmPath string
+
+// The bearer tokens of the shared cluster.
+const (
+	appToken     = "app"
+	nextAppToken = "app-next" // of the same client
+	readerToken  = "reader"
+)
+
+// cluster is three nodes and a Go client.
+type cluster struct {
+	nodes   []*servers.DLM
+	url     string // with credentials
+	manager *dlm.Manager
+}
+
+func startCluster(t *testing.T) *cluster {
+	nodes := servers.StartDLMCluster(t, 3, servers.DLMConfig{Program: dlmPath})
+	return connect(t, nodes, urlOf(servers.DLMAddrs(nodes)))
+}
+
+func startSharedCluster(t *testing.T) *cluster {
+	clients := fmt.Sprintf("app:\n  token-sha256: [%x, %x]\n  permissions: [acquire, read, force]\n",
+		sha256.Sum256([]byte(appToken)), sha256.Sum256([]byte(nextAppToken))) + daemontest.Client(readerToken, "permissions: [read]")
+	nodes := servers.StartDLMCluster(t, 3, servers.DLMConfig{
+		Program: dlmPath, Args: []string{servers.DLMSlowCommits, "--clients-file", daemontest.File(t, clients)},
+	})
+	return connect(t, nodes, urlOf(servers.DLMAddrs(nodes)))
+}
+
+// startSecureCluster runs nodes from the files of `dlm cluster init`.
+func startSecureCluster(t *testing.T) *cluster {
+	dir, names := filepath.Join(t.TempDir(), "locks"), []string{"n1", "n2", "n3"}
+	args := []string{"cluster", "init", dir}
+	for _, name := range names {
+		args = append(args, "--node", fmt.Sprintf("%s=127.0.0.1:%d", name, servers.PortRange(t, 2)))
+	}
+	output, err := servers.ChildCommand(t.Context(), dlmPath, args...).Output()
+	must(t, err)
+	for _, name := range names {
+		node := servers.ChildCommand(t.Context(), dlmPath, "serve", servers.DLMSlowCommits, "--config", filepath.Join(dir, name, "dlm.yaml"))
+		must(t, node.Start())
+		t.Cleanup(func() { _ = node.Wait() }) // it has been killed
+	}
+	return connect(t, nil, string(regexp.MustCompile(`dlms://[^']*`).Find(output))+"&"+patient)
+}
+
+// connect waits until the cluster has a leader.
+func connect(t *testing.T, nodes []*servers.DLM, url string) *cluster {
+	c := &cluster{nodes: nodes, url: url}
+	servers.Until(t, "a node responds", func() bool {
+		c.manager, _ = dlmurl.Open(t.Context(), url, nil)
+		return c.manager != nil
+	})
+	t.Cleanup(func() { _ = c.manager.Close(t.Context()) }) // the context has ended: the locks go with the nodes
+	servers.Until(t, "the cluster serves", func() bool {
+		_, err := c.manager.GetLock(t.Context(), "ready")
+		return err == nil
+	})
+	return c
+}
+
+// patient is a URL parameter that keeps a busy node from counting as silent.
+const patient = "timeout=30s"
+
+// defaultURL leaves the client's timeout at its default, for scenarios that depend on it.
+func defaultURL(addrs []string) string {
+	return "dlm://" + strings.Join(addrs, ",") + "?token=" + appToken
+}
+
+func urlOf(addrs []string) string { return defaultURL(addrs) + "&" + patient }
+
+func killLeader(t *testing.T, c *cluster) { c.nodes[servers.DLMLeader(t, c.nodes)].Kill() }
+
+func restartAll(_ *testing.T, c *cluster) {
+	for _, node := range c.nodes {
+		node.Kill()
+	}
+	for _, node := range c.nodes {
+		node.Start()
+	}
+}
