@@ -64,7 +64,7 @@ func runJob(ctx context.Context, encoded string) error {
 	}
 	fmt.Println("started") // for the supervisor
 	history, err := r.record(ctx, target)
-	return saveResult(j.Dir, r.spec, history, err)
+	return saveResult(j.Dir, r, history, err)
 }
 
 // start starts the servers and the clients.
@@ -92,6 +92,7 @@ func (r run) start(ctx context.Context, env *deploy.Env) (fault.Target, error) {
 		URL: func(client int) string { return urls[client%len(urls)] },
 		Command: func(client int) *exec.Cmd {
 			cmd := exec.Command(self)
+			cmd.Env = append(os.Environ(), languageVariable+"="+string(r.store.Language(client)))
 			cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 			cmd.Err = env.Network.Attach(cmd, fault.ClientHost(client))
 			return cmd

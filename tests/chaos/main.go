@@ -24,11 +24,10 @@ import (
 	_ "github.com/go-dlm/dlm/backends/zklock"
 	"github.com/go-dlm/dlm/internal/verify"
 	"github.com/go-dlm/dlm/tests/chaos/fault"
-	"github.com/go-dlm/dlm/tests/chaos/peers"
 )
 
 func main() {
-	verify.ServeIfClient(peers.Open)
+	verify.ServeIfClient(opener())
 	if err := execute(); err != nil {
 		fmt.Fprintln(os.Stderr, "chaos:", err)
 		os.Exit(1)

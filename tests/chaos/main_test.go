@@ -3,6 +3,7 @@
 package main
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -106,5 +107,29 @@ func TestOneDownRowSeparatesFollowerFromLeader(t *testing.T) {
 	must(t, err)
 	if want := "| 90.00 % (failed: 0 of 60 with a follower down, 10 of 40 with the leader down) |"; !strings.Contains(row, want) {
 		t.Errorf("row %q lacks %q", row, want)
+	}
+}
+
+func TestEachLanguageMustHoldAContendedKey(t *testing.T) {
+	r, err := spec{"raft-clients", "mixed", 1, time.Hour}.plan()
+	must(t, err)
+	others := verify.History{
+		{Type: "grant", Client: "0.1"}, {Type: "grant", Client: "1.1"}, {Type: "grant", Client: "3.1"}, {Type: "grant", Client: "4.2"},
+	}
+	for _, tc := range []struct {
+		event verify.Event
+		holds int
+	}{
+		{verify.Event{Type: "grant", Client: "2.3", Kind: verify.KindLock}, 1},
+		{verify.Event{Type: "grant", Client: "2.1", Kind: verify.KindProbe}, 0},
+		{verify.Event{Type: "grant", Client: "2.1", Kind: verify.KindLock, Outcome: "lost"}, 0},
+		{verify.Event{Type: "call", Client: "2.1", Kind: verify.KindLock}, 0},
+	} {
+		res := result{Checked: verify.Result{Verdict: verify.Pass}}
+		checkLanguages(&res.Checked, r.store, append(others, tc.event))
+		want := fmt.Sprintf("  go: 2 holds\n  python: 1 holds\n  python-asyncio: 1 holds\n  typescript: %d holds\n", tc.holds)
+		if err := res.judge(r); (err == nil) != (tc.holds > 0) || !strings.Contains(res.Checked.String(), want) {
+			t.Errorf("%+v: got error %v and\n%s", tc.event, err, &res.Checked)
+		}
 	}
 }

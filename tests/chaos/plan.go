@@ -19,7 +19,7 @@ const maxDuration = 24 * time.Hour
 var presets = map[string]string{
 	"table": "all:mixed,all:one-down,postgres:clock-forward,redis-quorum:clock-forward,redsync:clock-forward," +
 		"redis-sentinel-wait:clock-forward,redis-cluster:clock-forward",
-	"smoke": "raft:leader-kill+client-term,etcd:partition+delay,redis-quorum:loss+crash,postgres:switchover+clock-back",
+	"smoke": "raft-clients:leader-kill+client-term,etcd:partition+delay,redis-quorum:loss+crash,postgres:switchover+clock-back",
 }
 
 // spec is all that is needed to repeat a run.

@@ -35,11 +35,14 @@ type result struct {
 }
 
 // saveResult saves a history before it checks it, in case the checker crashes.
-func saveResult(dir string, s spec, history verify.History, runErr error) error {
+func saveResult(dir string, r run, history verify.History, runErr error) error {
 	if err := writeFile(dir, historyFile, history.Write); err != nil {
 		return err
 	}
-	res := result{spec: s, Checked: *verify.Check(history)}
+	res := result{spec: r.spec, Checked: *verify.Check(history)}
+	if len(r.store.Languages) > 0 {
+		checkLanguages(&res.Checked, r.store, history)
+	}
 	if runErr != nil {
 		res.Error = runErr.Error()
 	}

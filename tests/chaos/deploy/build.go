@@ -7,8 +7,10 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 
 	"github.com/go-dlm/dlm/tests/chaos/clock"
+	"github.com/go-dlm/dlm/tests/clients/agent"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -20,7 +22,7 @@ const (
 )
 
 // Build writes the Go servers that stores need to the absolute path dir, with
-// adjustable clocks. The working directory must be the repository's root.
+// adjustable clocks, and builds their agents. The working directory must be the repository's root.
 func Build(dir string, stores []Store) error {
 	sources, err := os.MkdirTemp("", "dlm-clock-")
 	if err != nil {
@@ -33,6 +35,11 @@ func Build(dir string, stores []Store) error {
 	flags, err := clock.GoFlags(sources)
 	if err != nil {
 		return err
+	}
+	if slices.ContainsFunc(stores, func(s Store) bool { return len(s.Languages) > 0 }) {
+		if err := agent.Build(); err != nil {
+			return err
+		}
 	}
 	built := make(map[string]bool)
 	for _, s := range stores {

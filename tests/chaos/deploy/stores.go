@@ -2,7 +2,11 @@
 
 package deploy
 
-import "time"
+import (
+	"time"
+
+	"github.com/go-dlm/dlm/tests/clients/agent"
+)
 
 // TTL is the TTL of all locks: the shortest that Consul allows by default.
 const TTL = 10 * time.Second
@@ -42,13 +46,26 @@ type Store struct {
 	Lossy bool
 	// Refusing names the faults after which the store may refuse valid credentials.
 	Refusing []string
-	Start    func(*Env) *Deployment
+	// Languages are those of the first clients. The others are Go clients.
+	Languages []agent.Language
+	Start     func(*Env) *Deployment
 
 	program string
 }
 
 // Has reports whether the store has all the features.
 func (s Store) Has(f Feature) bool { return s.Features&f == f }
+
+// Go is the language of a client that needs no agent.
+const Go agent.Language = "go"
+
+// Language returns the language of a client.
+func (s Store) Language(client int) agent.Language {
+	if client < len(s.Languages) {
+		return s.Languages[client]
+	}
+	return Go
+}
 
 // Stores returns all stores, in the order of the results table.
 func Stores() []Store {
@@ -74,6 +91,9 @@ func Stores() []Store {
 	}
 	safeCluster := cluster
 	safeCluster.Name, safeCluster.Start = "redis-cluster-safe", redisClusterWith(2, safeFailover)
+	raft := Store{Name: "raft", Features: secured, Expiry: 20 * s, Failover: 2 * s, Start: startRaft, program: dlmProgram}
+	raftClients := raft
+	raftClients.Name, raftClients.Languages = "raft-clients", agent.Languages()
 	return []Store{
 		etcd,
 		etcd.usedBy("etcd-mutex", func(d *Deployment) string { return loginURL("etcdmutex", d.Nodes...) }),
@@ -84,7 +104,8 @@ func Stores() []Store {
 			// A restarted server responds with "ACL not found" until it has applied its log.
 			Refusing: []string{"follower-kill", "leader-kill", "leader-term", "crash", "one-down"},
 		},
-		{Name: "raft", Features: secured, Expiry: 20 * s, Failover: 2 * s, Start: startRaft, program: dlmProgram},
+		raft,
+		raftClients,
 		{Name: "postgres", Features: primary | tables | CommitWaits, Expiry: 21 * s, Unsafe: forward, Start: postgresWith("table", "dlm.keys")},
 		{Name: "postgres-advisory", Features: secured | Switchover | tables, Expiry: 60 * s, Unsafe: restarts, Start: postgresWith("advisory", "dlm.adv_holds")},
 		quorum,

@@ -16,11 +16,12 @@ const (
 )
 
 // clientHosts returns all clients, starting with the one that the step selects.
-func (in *injection) clientHosts() []network.Host {
-	first := in.client()
-	hosts := make([]network.Host, Clients)
-	for i := range hosts {
-		hosts[i] = ClientHost((first + i) % Clients)
+func (in *injection) clientHosts() []network.Host { return in.victimHosts(Clients) }
+
+func (in *injection) victimHosts(n int) []network.Host {
+	var hosts []network.Host
+	for _, client := range in.victims(n) {
+		hosts = append(hosts, ClientHost(client))
 	}
 	return hosts
 }
@@ -50,7 +51,7 @@ func (in *injection) healer(err error) func() {
 }
 
 func (in *injection) isolateClient() func() {
-	return in.healer(in.Network.Cut(network.Between(in.clientHosts()[:1], in.serverHosts())))
+	return in.healer(in.Network.Cut(network.Between(in.victimHosts(1), in.serverHosts())))
 }
 
 // partition leaves the leader with two clients and one gateway. A third client
@@ -85,13 +86,13 @@ func (in *injection) delay() func() { return in.healer(in.Network.Delay(in.allLi
 func (in *injection) lose() func() { return in.healer(in.Network.Lose(in.allLinks(), lossPercent)) }
 
 func (in *injection) stallRequests() func() {
-	return in.healer(in.Network.Stall(network.OneWay(in.clientHosts()[:2], in.serverHosts())))
+	return in.healer(in.Network.Stall(network.OneWay(in.victimHosts(2), in.serverHosts())))
 }
 
 func (in *injection) stallResponses() func() {
-	return in.healer(in.Network.Stall(network.OneWay(in.serverHosts(), in.clientHosts()[:2])))
+	return in.healer(in.Network.Stall(network.OneWay(in.serverHosts(), in.victimHosts(2))))
 }
 
 func (in *injection) strandConnections() func() {
-	return in.healer(in.Network.Strand(in.clientHosts()[:2]))
+	return in.healer(in.Network.Strand(in.victimHosts(2)))
 }

@@ -13,19 +13,26 @@ import (
 // detectionTime is how long the harness waits before it replaces a failed primary.
 const detectionTime = 3 * time.Second
 
-func (in *injection) killClient() func()      { return in.stopClient(in.Workload.Kill) }
-func (in *injection) terminateClient() func() { return in.stopClient(in.Workload.Terminate) }
+func (in *injection) killClient() func() { return in.stopClient(in.Workload.Kill, in.Workload.Restart) }
 
-func (in *injection) stopClient(stop func(int) error) func() {
-	client := in.client()
-	in.Must(stop(client))
-	return func() { in.Must(in.Workload.Restart(client)) }
+func (in *injection) terminateClient() func() {
+	return in.stopClient(in.Workload.Terminate, in.Workload.Restart)
 }
 
 func (in *injection) pauseClient() func() {
-	client := in.client()
-	in.Must(in.Workload.Pause(client))
-	return func() { in.Must(in.Workload.Resume(client)) }
+	return in.stopClient(in.Workload.Pause, in.Workload.Resume)
+}
+
+func (in *injection) stopClient(stop, resume func(int) error) func() {
+	victims := in.victims(1)
+	for _, client := range victims {
+		in.Must(stop(client))
+	}
+	return func() {
+		for _, client := range victims {
+			in.Must(resume(client))
+		}
+	}
 }
 
 func (in *injection) killLeader() func() { return in.kill(in.leader()) }

@@ -88,11 +88,17 @@ func (in *injection) logf(format string, args ...any) {
 	log.Printf("%s: %s", in.Name, fmt.Sprintf(format, args...))
 }
 
-// client returns the client that the step selects.
-func (in *injection) client() int {
-	client := in.Choice % Clients
-	in.logf("client %d", client)
-	return client
+// victims returns the n clients that the step selects, and those that are not Go
+// clients: a run is too short for each language to be selected for each fault.
+func (in *injection) victims(n int) []int {
+	var victims []int
+	for i := range Clients {
+		if client := (in.Choice + i) % Clients; i < n || in.Store.Language(client) != deploy.Go {
+			victims = append(victims, client)
+		}
+	}
+	in.logf("clients %d", victims)
+	return victims
 }
 
 func (in *injection) leader() (leader deploy.Node) {
