@@ -57,9 +57,8 @@ func newLedger(limits Limits) *ledger {
 // reserve admits an acquisition, which must then be settled. Repeating a known
 // one is free, so a client at its limits keeps its places in the queues.
 func (l *ledger) reserve(client *access.Client, id claimID, manager string, enqueue bool) (*claim, error) {
-	l.mu.Lock()
+	l.lockExpired()
 	defer l.mu.Unlock()
-	l.expire()
 	known := l.claims[id]
 	if enqueue && (known == nil || !known.waiting) {
 		if err := checkQuota(client, "waiters", l.accountOf(client).waiters, client.MaxWaiters, l.total.waiters, l.limits.MaxWaiters); err != nil {
@@ -126,10 +125,17 @@ func (l *ledger) managerOf(id claimID) string {
 }
 
 func (l *ledger) totals() usage {
-	l.mu.Lock()
+	l.lockExpired()
 	defer l.mu.Unlock()
-	l.expire()
 	return l.total
+}
+
+// lockExpired takes the mutex and removes all expired claims. It lets renewals pass
+// between its steps: a node whose clients have moved on may have a million.
+func (l *ledger) lockExpired() {
+	for l.mu.Lock(); !l.expire(); l.mu.Lock() {
+		l.mu.Unlock()
+	}
 }
 
 // The methods below require the mutex.
@@ -184,10 +190,19 @@ func (l *ledger) setWaiting(c *claim, waiting bool) {
 	l.total.waiters += delta
 }
 
-func (l *ledger) expire() {
-	for now := time.Now(); len(l.byExpiry) > 0 && !l.byExpiry[0].expires.After(now); {
+// expiriesPerStep bounds the work of a renewal, which is one step for each lock.
+const expiriesPerStep = 16
+
+// expire removes some expired claims, and reports whether that was all.
+func (l *ledger) expire() (all bool) {
+	now := time.Now()
+	for range expiriesPerStep {
+		if len(l.byExpiry) == 0 || l.byExpiry[0].expires.After(now) {
+			return true
+		}
 		l.remove(l.byExpiry[0])
 	}
+	return false
 }
 
 func (l *ledger) remove(c *claim) {

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"strconv"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -20,6 +21,24 @@ func newTestLedger(t *testing.T) (l *ledger, reserve func(claimID) *claim) {
 		}
 		return c
 	}
+}
+
+func TestRenewalExpiresFewClaims(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const count = 10 * expiriesPerStep
+		l, reserve := newTestLedger(t)
+		for i := range count {
+			l.settle(reserve(claimID{"k", strconv.Itoa(i)}), true, time.Second)
+		}
+		time.Sleep(time.Second)
+		l.renewed(new(access.Client), claimID{"k", "holder"}, time.Second)
+		if want := count - expiriesPerStep + 1; len(l.claims) != want {
+			t.Errorf("%d claims after a renewal, want %d", len(l.claims), want)
+		}
+		if got := l.totals(); got != (usage{locks: 1}) {
+			t.Errorf("usage %+v, want the renewed lock only", got)
+		}
+	})
 }
 
 func TestClaimsExpire(t *testing.T) {
