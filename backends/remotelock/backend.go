@@ -4,12 +4,14 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"sync"
 
 	"connectrpc.com/connect"
 
 	"github.com/go-dlm/dlm"
+	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 	"github.com/go-dlm/dlm/api/dlm/v1/dlmv1connect"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/driver/flow"
@@ -18,9 +20,11 @@ import (
 
 // Backend is a client of one cluster. It is safe for concurrent use.
 type Backend struct {
-	nodes   *selector
-	props   driver.Properties
-	batcher *flow.Batcher[*call]
+	nodes    *selector
+	props    driver.Properties
+	onRaft   bool
+	batcher  *flow.Batcher[*call]
+	renewals *flow.Batcher[*call]
 
 	mu        sync.Mutex
 	acquiring map[string][]*call // unfinished acquisitions, by owner
@@ -47,17 +51,25 @@ func New(ctx context.Context, endpoints []string, opts *Options) (*Backend, erro
 	if err := cmp.Or(err, checkEndpoints(endpoints)); err != nil {
 		return nil, err
 	}
-	b := &Backend{nodes: newSelector(slices.Clone(endpoints), options), acquiring: make(map[string][]*call)}
-	b.batcher = flow.NewBatcher(maxBatch, maxBatchesInFlight, func(take func() []*call) { b.send(take()) })
-	b.batcher.SerializeFrom(largeBatch)
-	n, err := b.nodes.await(ctx)
+	nodes := newSelector(slices.Clone(endpoints), options)
+	n, err := nodes.await(ctx)
 	if err != nil {
-		b.nodes.close()
+		nodes.close()
 		return nil, err
 	}
-	b.props = apiconv.DecodeProperties(n.info.Properties)
+	return newBackend(nodes, n.info), nil
+}
+
+func newBackend(nodes *selector, info *dlmv1.InfoResponse) *Backend {
+	b := &Backend{
+		nodes: nodes, props: apiconv.DecodeProperties(info.Properties), onRaft: info.ClusterId != "",
+		acquiring: make(map[string][]*call),
+	}
 	b.props.Name = "remote"
-	return b, nil
+	b.batcher = flow.NewBatcher(maxBatch, maxBatchesInFlight, func(take func() []*call) { b.send(take()) })
+	b.batcher.SerializeFrom(largeBatch)
+	b.renewals = flow.NewBatcher(math.MaxInt, 1, func(take func() []*call) { b.sendRenewals(take()) })
+	return b
 }
 
 // NewLockManager returns a manager over [New].
@@ -93,7 +105,9 @@ func (b *Backend) callCluster(ctx context.Context, n *node, f func(dlmv1connect.
 // Close implements [driver.Backend].
 func (b *Backend) Close() error {
 	b.nodes.close()
-	b.finish(b.batcher.Close(), driver.ErrClosed)
-	b.batcher.Wait()
+	for _, queue := range []*flow.Batcher[*call]{b.batcher, b.renewals} {
+		b.finish(queue.Close(), driver.ErrClosed)
+		queue.Wait()
+	}
 	return nil
 }

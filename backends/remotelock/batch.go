@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/driver/flow"
 	"github.com/go-dlm/dlm/internal/apiconv"
 	"github.com/go-dlm/dlm/internal/backend/batch"
 )
@@ -76,13 +78,12 @@ func (b *Backend) submit(ctx context.Context, steps []*dlmv1.Step, owners []stri
 	}
 }
 
-// dispatch starts a call, unless the backend is closed. Renewals bypass the
-// batcher, so they never queue behind acquisitions. So does the large AcquireAll.
+// dispatch starts a call, unless the backend is closed.
 func (b *Backend) dispatch(c *call) bool {
-	end, step := func() {}, c.steps[0]
-	if owner := cmp.Or(step.GetAcquire().GetOwner(), step.GetRelease().GetOwner()); owner != "" {
+	end := func() {}
+	if queue, owner := b.queueFor(c.steps[0]); owner != "" {
 		var err error
-		if end, err = b.batcher.Enter(owner, c); end == nil {
+		if end, err = queue.Enter(owner, c); end == nil {
 			return err == nil
 		}
 	}
@@ -90,6 +91,33 @@ func (b *Backend) dispatch(c *call) bool {
 		defer end()
 		b.send([]*call{c})
 	})
+}
+
+// queueFor returns no owner for a step that is sent alone, such as the large AcquireAll.
+//
+// Renewals never queue behind acquisitions. After a failure, a manager splits its
+// renewals into many calls, in case one key delays the rest. On Raft none can, so
+// they are joined again: an overloaded cluster must not get more requests.
+func (b *Backend) queueFor(step *dlmv1.Step) (queue *flow.Batcher[*call], owner string) {
+	if renewal := step.GetExtend(); renewal != nil && b.onRaft {
+		return b.renewals, renewal.GetOwner()
+	}
+	return b.batcher, cmp.Or(step.GetAcquire().GetOwner(), step.GetRelease().GetOwner())
+}
+
+// sendRenewals sends calls concurrently, in as few requests as their order allows.
+func (b *Backend) sendRenewals(calls []*call) {
+	var requests sync.WaitGroup
+	defer requests.Wait()
+	for len(calls) > 0 {
+		n, steps := 1, len(calls[0].steps)
+		for ; n < len(calls) && steps+len(calls[n].steps) <= apiconv.MaxSteps; n++ {
+			steps += len(calls[n].steps)
+		}
+		request := calls[:n]
+		requests.Go(func() { b.send(request) })
+		calls = calls[n:]
+	}
 }
 
 // send makes one request of the calls whose callers still wait.
