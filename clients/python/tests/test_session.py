@@ -363,8 +363,20 @@ async def test_many_waiters_keep_their_places_on_few_connections(w):
     await w.acquire()
     waiters = [asyncio.create_task(w.acquire()) for _ in range(400)]
     await asyncio.sleep(4.5)
-    assert w.most_active == 128 + 32
+    assert w.most_active == 128 + 16
     assert w.log("Extend") == [(2, "a", "Extend"), (4, "a", "Extend")]
     assert len({call.body.get("requestId") for call in w.calls if call.method == "Acquire" and call.time > 2.4}) == 400
+    await w.session.close(None)
+    await asyncio.gather(*waiters, return_exceptions=True)
+
+
+@virtual
+async def test_polls_of_many_waiters_delay_no_other_call(w):
+    await w.acquire()
+    w.fail_all(lambda body: 0.125 if body.get("key") == "k" and body.get("wait") == "0.001s" else None)
+    waiters = [asyncio.create_task(w.acquire()) for _ in range(400)]
+    await asyncio.sleep(6)
+    await w.session.finish(await w.acquire("other"))
+    assert loop_time() == 6
     await w.session.close(None)
     await asyncio.gather(*waiters, return_exceptions=True)

@@ -32,9 +32,9 @@ class NodeUnavailableError(errors.UnavailableError):
 
 
 class StillHeldError(errors.HeldError):
-    """The key is held. A waiter keeps its place if it calls again within `resume_within`."""
+    """The key is held. A waiter keeps its `position` in the queue if it calls again within `resume_within`."""
 
-    resume_within = 0.0
+    position, resume_within = 0, 0.0
 
 
 @dataclass(frozen=True)
@@ -154,7 +154,7 @@ def _error(detail: Body) -> errors.DlmError:
         error = StillHeldError(
             message, _field(held, "key", ""), _field(held, "holder", ""), _seconds(held, "remaining")
         )
-        error.resume_within = _seconds(held, "resumeWithin")
+        error.position, error.resume_within = _field(held, "position", 0), _seconds(held, "resumeWithin")
         return error
     if reason == "REASON_LOST":
         lost: Body = _field(detail, "lost", {})

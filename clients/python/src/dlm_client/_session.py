@@ -3,7 +3,7 @@
 import asyncio
 import math
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from typing import TypeVar
 
@@ -36,7 +36,8 @@ _MAX_LATE_GRANTS = 5
 
 # These limits leave file descriptors and CPU time for renewals, which have none.
 _MAX_LONG_POLLS = 128
-_MAX_CALLS = 32
+_MAX_SHORT_POLLS = 16
+_MAX_CALLS = 16  # first requests of acquisitions; and as many releases and reads
 
 
 class Session:
@@ -44,7 +45,9 @@ class Session:
         self.transport, self.closed = transport, asyncio.Event()
         self._nodes = Nodes(config, transport)
         self._renewer = Renewer(self._nodes)
-        self._calls, self._long_polls = asyncio.Semaphore(_MAX_CALLS), asyncio.Semaphore(_MAX_LONG_POLLS)
+        self._long_polls, self._short_polls = asyncio.Semaphore(_MAX_LONG_POLLS), asyncio.Semaphore(_MAX_SHORT_POLLS)
+        self._arrivals, self._calls = asyncio.Semaphore(_MAX_CALLS), asyncio.Semaphore(_MAX_CALLS)
+        self._turn = asyncio.Lock()
         self._waits: dict[Lease, asyncio.Task[None]] = {}
         self._blocks: dict[Lease, asyncio.Future[None]] = {}
         self._releases = Tasks()
@@ -67,12 +70,13 @@ class Session:
 
     async def _wait(self, lease: Lease) -> None:
         claim, began = lease.claim, loop_time()
-        end, queued, late = began + claim.wait, False, 0
+        end, late = began + claim.wait, 0
+        limit: asyncio.Semaphore | None = self._arrivals  # None for a long poll
         # Long polls go to the oldest waiters. The others keep their places with short polls.
         slot = asyncio.create_task(self._long_polls.acquire())
         try:
             while late < _MAX_LATE_GRANTS:
-                attempt = partial(self._attempt, lease, _LONG_POLL if queued and slot.done() else _SHORT_POLL, end)
+                attempt = partial(self._attempt, lease, limit, end)
                 try:
                     if await self._nodes.retry(attempt, min(loop_time() + RETRY_TIME, end if claim.wait else math.inf)):
                         return
@@ -80,9 +84,10 @@ class Session:
                 except protocol.StillHeldError as held:
                     if loop_time() >= end:
                         raise HeldError(str(held), claim.key, held.holder, held.remaining) from None
-                    queued = True
                     if not slot.done():
-                        await asyncio.wait([slot], timeout=min(held.resume_within / 3 or 1, 1, end - loop_time()))
+                        pause = min(max(held.position, 1), held.resume_within / 2 or 1, end - loop_time())
+                        await asyncio.wait([slot], timeout=pause)
+                    limit = None if slot.done() else self._short_polls
                 except (UnavailableError, RateLimitedError):
                     # A wait outlasts an outage, but not an address at which no daemon has responded.
                     if loop_time() >= end or not (claim.election or self._nodes.refused_at >= began):
@@ -97,16 +102,18 @@ class Session:
             if not slot.cancel():
                 self._long_polls.release()
 
-    async def _attempt(self, lease: Lease, poll: float, end: float) -> bool:
+    async def _attempt(self, lease: Lease, limit: asyncio.Semaphore | None, end: float) -> bool:
         """Ask once. Return false if a grant expired before it could be used."""
-        limit: AbstractAsyncContextManager[None] = self._calls if poll == _SHORT_POLL else nullcontext()
-        async with limit:
+        async with limit or nullcontext():
+            # Polls start one at a time. That keeps each pass of a busy loop short, and a renewal needs several passes.
+            async with self._turn:
+                await asyncio.sleep(0)
             node = await self._nodes.pick()
             self._nodes.check_one_cluster()
             if not lease.remaining():  # its id may have been withdrawn
                 raise asyncio.CancelledError
             claim, sent, stored = lease.claim, loop_time(), lease.stored
-            wait = max(min(poll, end - sent), _SHORT_POLL) if claim.wait else 0
+            wait = max(min(0 if limit else _LONG_POLL, end - sent), _SHORT_POLL) if claim.wait else 0
             lease.stored = lease.in_flight = True
             try:
                 request = claim.acquire(lease.request_id, wait)
