@@ -380,3 +380,15 @@ async def test_polls_of_many_waiters_delay_no_other_call(w):
     assert loop_time() == 6
     await w.session.close(None)
     await asyncio.gather(*waiters, return_exceptions=True)
+
+
+@virtual
+async def test_polls_start_in_separate_passes_of_the_loop(w):
+    await w.acquire()
+    waiters, started = [asyncio.create_task(w.acquire()) for _ in range(10)], set()
+    while (before := len(w.calls)) < 11:
+        await asyncio.sleep(0)
+        started.add(len(w.calls) - before)
+    assert started == {0, 1}
+    await w.session.close(None)
+    await asyncio.gather(*waiters, return_exceptions=True)

@@ -37,11 +37,15 @@ class PermissionDeniedError(DlmError):
     """The client may not use this operation or key."""
 
 
-class RateLimitedError(DlmError):
+class LimitError(DlmError):
+    """A limit of the daemon is reached."""
+
+
+class RateLimitedError(LimitError):
     """The client's request rate stayed above its limit."""
 
 
-class QuotaExceededError(DlmError):
+class QuotaExceededError(LimitError):
     """The client has too many locks or waiters."""
 
 

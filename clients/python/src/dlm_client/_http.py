@@ -14,7 +14,7 @@ from ._config import Config, Endpoint
 from ._errors import UnavailableError, UnsupportedError
 from ._protocol import Body
 
-_MAX_IDLE = 32
+_MAX_IDLE = 192  # above the session's number of concurrent requests, or a crowd of waiters would keep reconnecting
 
 
 class Node(NamedTuple):
