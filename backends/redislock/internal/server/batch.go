@@ -2,10 +2,12 @@ package server
 
 import (
 	"context"
+	"runtime"
 	"slices"
 	"sync/atomic"
 
 	"github.com/go-dlm/dlm/driver/flow"
+	"github.com/go-dlm/dlm/internal/backend/batch"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
@@ -17,6 +19,8 @@ const (
 	// maxPipelines also counts stalled batches. It leaves connections for renewals
 	// when the server is slow.
 	maxPipelines = 12
+	// stackSize is enough for a pipeline. It is the largest that the runtime caches.
+	stackSize = 16 << 10
 )
 
 // request is one attempt to send a call.
@@ -28,7 +32,7 @@ type request struct {
 	// claimed is set by the sender or by a caller that gives up, whichever is first.
 	claimed atomic.Bool
 
-	done  chan struct{}
+	done  batch.Reply
 	reply *Reply
 	err   error
 }
@@ -58,7 +62,7 @@ func (c *Conn) laneFor(r *request) *lane {
 	defer c.mu.Unlock()
 	if c.lanes[id] == nil {
 		l := &lane{conn: c, pipelines: make(chan struct{}, maxPipelines)}
-		l.queue = flow.NewBatcher(maxBatch, parallelBatches, func(take func() []*request) { l.send(nil, take) })
+		l.queue = flow.NewBatcher(maxBatch, parallelBatches, l.sendBatch)
 		c.lanes[id] = l
 	}
 	return c.lanes[id]
@@ -66,20 +70,21 @@ func (c *Conn) laneFor(r *request) *lane {
 
 // submit waits for the request's reply or the end of its context.
 func (l *lane) submit(r *request) error {
+	defer r.done.Leave()
 	// The ID is the batcher's key, because a pipeline can hold many calls for one lock.
 	// The batcher is never closed, so Enter cannot fail.
 	if end, _ := l.queue.Enter(r.id, r); end != nil {
 		go func() {
 			defer end()
-			l.send(r.ctx.Done(), func() []*request { return []*request{r} })
+			l.sendAlone(r)
 		}()
 	}
 	select {
-	case <-r.done:
+	case <-r.done.Ready():
 	case <-r.ctx.Done():
 	}
 	select {
-	case <-r.done:
+	case <-r.done.Ready():
 		return l.conn.classifyCall(r.ctx, r.err)
 	default:
 	}
@@ -90,19 +95,38 @@ func (l *lane) submit(r *request) error {
 	return storeerr.NotApplied(l.conn.NoResponse(r.ctx))
 }
 
-func (l *lane) send(abort <-chan struct{}, take func() []*request) {
+func (l *lane) sendAlone(r *request) {
+	if sent := l.send(r.ctx.Done(), func() []*request { return []*request{r} }); len(sent) > 0 {
+		r.done.Send()
+	}
+}
+
+func (l *lane) sendBatch(take func() []*request) {
+	batch.Deliver(l.queue, l.send(nil, take), func(r *request) batch.Reply { return r.done })
+}
+
+// send runs at the start of a goroutine. It returns the requests that now have their results.
+func (l *lane) send(abort <-chan struct{}, take func() []*request) []*request {
+	growStack()
 	select {
 	case l.pipelines <- struct{}{}:
 		defer func() { <-l.pipelines }()
 	case <-abort:
-		return
+		return nil
 	}
-	batch := slices.DeleteFunc(take(), func(r *request) bool { return r.claimed.Swap(true) })
-	if len(batch) == 0 {
-		return
+	requests := slices.DeleteFunc(take(), func(r *request) bool { return r.claimed.Swap(true) })
+	if len(requests) == 0 {
+		return nil
 	}
-	l.conn.runMerged(batch)
-	for _, r := range batch {
-		close(r.done)
-	}
+	l.conn.runMerged(requests)
+	return requests
+}
+
+// growStack gives a new goroutine a stack that is large enough for go-redis. The runtime
+// would otherwise double it several times, and adjust ever more frames each time.
+//
+//go:noinline
+func growStack() {
+	var frame [stackSize * 3 / 4]byte
+	runtime.KeepAlive(&frame)
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/go-dlm/dlm/internal/backend/batch"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
@@ -18,6 +19,7 @@ type Call struct {
 	Script *Script
 	// Keys has at least one entry. The first selects the cluster node.
 	Keys []string
+	// Args are strings and numbers.
 	Args []any
 	// Owners have their unanswered requests cancelled before the call is sent.
 	Owners []string
@@ -58,7 +60,7 @@ func (c *Conn) roundTrip(ctx context.Context, call *Call, to target) (*Reply, er
 	if err := ctx.Err(); err != nil {
 		return nil, storeerr.NotApplied(err)
 	}
-	r := &request{Call: call, target: to, ctx: ctx, id: strconv.FormatUint(rand.Uint64(), 36), done: make(chan struct{})}
+	r := &request{Call: call, target: to, ctx: ctx, id: strconv.FormatUint(rand.Uint64(), 36), done: batch.NewReply()}
 	// A renewal cannot wait for its timeout. Other calls are spared the timer until they fail.
 	stopWatching := func() bool { return false }
 	if call.Renewal {

@@ -101,7 +101,7 @@ func (c *Conn) cancel(ctx context.Context, id requestID, retention time.Duration
 }
 
 func (c *Conn) uncancelIfAnswered(ctx context.Context, id requestID) {
-	if <-id.request.done; id.request.answered() {
+	if <-id.request.done.Ready(); id.request.answered() {
 		ctx, stop := context.WithTimeout(ctx, uncancelTimeout)
 		defer stop()
 		_ = c.cancel(ctx, id, 0) // or else it expires
@@ -111,7 +111,7 @@ func (c *Conn) uncancelIfAnswered(ctx context.Context, id requestID) {
 // answered reports whether the server has run the request, or refused it as cancelled.
 func (r *request) answered() bool {
 	select {
-	case <-r.done:
+	case <-r.done.Ready():
 		text, _ := ErrorText(r.err)
 		return r.err == nil || strings.Contains(text, "CANCELLED")
 	default:

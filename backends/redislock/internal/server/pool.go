@@ -36,7 +36,7 @@ func (c *Conn) watchRequest(r *request) (stop func() bool) {
 	}
 	return time.AfterFunc(delay, func() {
 		select {
-		case <-r.done:
+		case <-r.done.Ready():
 			if !IsTimeout(r.err) {
 				return
 			}
