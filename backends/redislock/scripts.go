@@ -47,7 +47,4 @@ func newGrantScripts(prelude []string, perCall ...string) *grantScripts {
 }
 
 // keys returns the names of a lock's record, queue, holders and high-water mark.
-func (b *Backend) keys(key string) []string {
-	record := server.RecordKey(b.opts.Prefix, key)
-	return []string{record, record + server.QueueSuffix, record + server.HoldersSuffix, server.MarkKey(b.opts.Prefix, key)}
-}
+func (b *Backend) keys(key string) []string { return server.LockKeys(b.opts.Prefix, key) }

@@ -61,18 +61,21 @@ func Slot(key string) int { return tagSlot(codec.Escape(key)) }
 func tagSlot(tag string) int {
 	var crc uint16
 	for i := range len(tag) {
-		crc ^= uint16(tag[i]) << 8
-		for range 8 {
-			crc = crc<<1 ^ (crc>>15)*0x1021
-		}
+		// Eight steps of division by x^16 + x^12 + x^5 + 1.
+		x := crc>>8 ^ uint16(tag[i])
+		x ^= x >> 4
+		crc = crc<<8 ^ x<<12 ^ x<<5 ^ x
 	}
 	return int(crc % Slots)
 }
 
-// MarkKey names the high-water mark that a lock shares with all locks of its cluster slot.
-// It is in that slot.
-func MarkKey(prefix, key string) string {
-	return prefix + "{" + markTag(markTags()[Slot(key)]) + "}:t"
+// LockKeys names a lock's record, its queue, its holders, and the high-water mark that it
+// shares with all locks of its cluster slot. All are in that slot.
+func LockKeys(prefix, key string) []string {
+	tag := codec.Escape(key)
+	queue := prefix + "{" + tag + "}" + QueueSuffix
+	record := strings.TrimSuffix(queue, QueueSuffix)
+	return []string{record, queue, record + HoldersSuffix, prefix + "{" + markTag(markTags()[tagSlot(tag)]) + "}:t"}
 }
 
 // markTag is % and four characters from @ to O. No lock has such a tag.

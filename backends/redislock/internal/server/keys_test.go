@@ -117,7 +117,7 @@ func TestMarkKeys(t *testing.T) {
 	}
 	// The names are part of the stored format.
 	for key, want := range map[string]string{"k": "dlm:{%AAOM}:t", "order:1": "dlm:{%@NEH}:t"} {
-		if got := MarkKey("dlm:", key); got != want {
+		if got := LockKeys("dlm:", key)[3]; got != want {
 			t.Errorf("the mark of %q is %q, want %q", key, got, want)
 		}
 	}

@@ -21,15 +21,20 @@ type Reply struct {
 
 	fields []any
 	err    *error // also set by nested lists
+
+	// These save NewReply two allocations.
+	single   [1]any
+	firstErr error
 }
 
 // NewReply wraps a value that go-redis returned.
 func NewReply(value any) *Reply {
-	fields, isList := value.([]any)
-	if !isList {
-		fields = []any{value}
+	r := &Reply{single: [1]any{value}}
+	r.err = &r.firstErr
+	if r.fields, r.IsList = value.([]any); !r.IsList {
+		r.fields = r.single[:]
 	}
-	return &Reply{IsList: isList, fields: fields, err: new(error)}
+	return r
 }
 
 // Err returns the first error.
