@@ -283,6 +283,44 @@ func TestSingleFastPaths(t *testing.T) {
 	}
 }
 
+// The fast paths also agree with the general code where the retention differs between calls.
+func TestSingleFastPathsRetention(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	ctx := t.Context()
+	must(t, r.admin.HSet(ctx, "{a}clock", "s", time.Now().Unix(), "us", 0).Err())
+	acquire, release := luaSource(t, acquireParts[1:]...), luaSource(t, releaseParts...)
+	worlds := []scriptSet{
+		{"dlm:{a}", timed(acquire), timed(release)},
+		{"gen:{a}", timed(general(t, acquire)), timed(general(t, release))},
+	}
+	hour, day := time.Hour.Milliseconds(), (24 * time.Hour).Milliseconds()
+	retentions := []int64{-1, -hour, day}
+	for n := range 81 {
+		sequence := []int64{retentions[n%3], retentions[n/3%3], retentions[n/9%3], retentions[n/27]}
+		var saw [2][]any
+		for i, w := range worlds {
+			record := fmt.Sprint(w.record, n)
+			keys := []string{record, record + ":q", record + ":h", record + ":t"}
+			run := func(script *redis.Script, args ...any) any {
+				reply, err := script.Run(ctx, r.admin, keys, args...).Result()
+				state, dumpErr := dump.Run(ctx, r.admin, keys).Result()
+				must(t, errors.Join(err, dumpErr))
+				saw[i] = append(saw[i], reply, state)
+				return reply
+			}
+			for pair := range slices.Chunk(sequence, 2) {
+				token := run(w.acquire, "holder", time.Hour.Microseconds(), "", pair[0], "x1", 0)
+				run(w.acquire, "other", time.Hour.Microseconds(), "", pair[1], "x1", 0)
+				run(w.release, "holder", token, pair[1])
+			}
+		}
+		if !reflect.DeepEqual(saw[0], saw[1]) {
+			t.Fatalf("with retentions %v:\nfast    %v\ngeneral %v", sequence, saw[0], saw[1])
+		}
+	}
+}
+
 // setMemory sets how much the server may use, 0 for as much as it likes.
 func (r *rig) setMemory(n int) {
 	r.Helper()

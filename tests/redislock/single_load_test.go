@@ -249,6 +249,41 @@ func TestSingleMergedCalls(t *testing.T) {
 	}
 }
 
+// Calls in one command keep their own arguments, whichever of them differ.
+func TestSingleMergedArguments(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	b := r.backend(redislock.Options{})
+	for name, vary := range map[string]func(req *driver.Request, i int){
+		"nothing": func(*driver.Request, int) {},
+		"owner":   func(req *driver.Request, i int) { req.Owner = fmt.Sprint("owner", i) },
+		"TTL":     func(req *driver.Request, i int) { req.TTL += time.Duration(i) * time.Second },
+		"limit":   func(req *driver.Request, i int) { req.Limit += i },
+	} {
+		const callers = 20
+		r.until("calls share a command", func() bool {
+			reqs, leases, errs := make([]driver.Request, callers), make([]driver.Lease, callers), make([]error, callers)
+			before := r.scripts()
+			concurrently(callers, func(i int) {
+				reqs[i] = request(fmt.Sprint(i), "a", time.Hour)
+				vary(&reqs[i], i)
+				leases[i], errs[i] = b.Acquire(t.Context(), reqs[i])
+			})
+			shared := r.scripts()-before < callers
+			must(t, errors.Join(errs...))
+			for _, req := range reqs {
+				info, err := b.Inspect(t.Context(), req.Key)
+				if err != nil || info.Limit != req.Limit || len(info.Holders) != 1 || info.Holders[0].Owner != req.Owner || info.Holders[0].TTL != req.TTL {
+					t.Fatalf("%s differs: %+v has left %+v, %v", name, req, info, err)
+				}
+			}
+			concurrently(callers, func(i int) { errs[i] = b.Release(t.Context(), leases[i]) })
+			must(t, errors.Join(errs...))
+			return shared
+		})
+	}
+}
+
 // On a full server, those who go on do not let new ones in with whom they go together.
 func TestSingleMergedWithoutMemory(t *testing.T) {
 	t.Parallel()

@@ -50,7 +50,8 @@ end
 local function expire(key, ttl)
   local later = call('TIME')
   local setBack = math.max(now - later[1] * 1000000 - later[2], 0)
-  call('PEXPIRE', key, string.format('%.0f', math.ceil(ttl + setBack / 1000)))
+  ttl = math.ceil(ttl + setBack / 1000)
+  call('PEXPIRE', key, string.format(ttl < 2 ^ 31 and '%d' or '%.0f', ttl)) -- %d is faster, but can have 32 bits
 end
 
 -- Writes field h, and keeps the record for the milliseconds of its longest lease plus the

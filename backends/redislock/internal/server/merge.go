@@ -67,19 +67,43 @@ func merge(ctx context.Context, group []*request) *request {
 	if n == 1 {
 		return first
 	}
-	call := &Call{Script: first.Script.merged}
-	call.Keys, call.Args = make([]string, 0, n*(len(first.Keys)+1)), make([]any, 0, n*(len(first.Args)+1)+1)
+	call := &Call{Script: first.Script.merged, Keys: make([]string, 0, n*(len(first.Keys)+1)), Args: mergeArgs(group)}
 	for _, r := range group {
 		call.Ack, call.MinAcks = call.Ack || r.Ack, max(call.MinAcks, r.MinAcks)
 		call.Keys = append(call.Keys, r.Keys...)
 		if r.Script.cancellable {
-			call.Keys, call.Args = append(call.Keys, r.Keys[0]+cancelledSuffix), append(call.Args, r.id)
+			call.Keys = append(call.Keys, r.Keys[0]+cancelledSuffix)
 			call.Owners = append(call.Owners, r.Owners...)
 		}
-		call.Args = append(call.Args, r.Args...)
 	}
-	call.Args = append(call.Args, n)
 	return &request{Call: call, ctx: ctx}
+}
+
+// mergeArgs returns the arguments of lua/merge.lua. A value that all calls have is sent once.
+func mergeArgs(group []*request) []any {
+	first := group[0]
+	varies := make([]byte, len(first.Args))
+	for i, arg := range first.Args {
+		varies[i] = '0'
+		if slices.ContainsFunc(group, func(r *request) bool { return r.Args[i] != arg }) {
+			varies[i] = '1'
+		}
+	}
+	args := make([]any, 0, len(group)*(len(varies)+1)+2)
+	for _, r := range group {
+		if r.Script.cancellable {
+			args = append(args, r.id)
+		}
+		for i, arg := range r.Args {
+			if r == first || varies[i] == '1' {
+				args = append(args, arg)
+			}
+		}
+	}
+	if first.Script.cancellable {
+		return append(args, len(group), "1"+string(varies))
+	}
+	return append(args, len(group), string(varies))
 }
 
 // distribute gives each request its part of the merged reply. It returns those that may
