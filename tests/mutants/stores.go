@@ -32,6 +32,27 @@ var storeMutants = []mutant{
 		pkg:  "./tests/redislock", test: "^TestTokensRiseWithoutRecord$",
 	},
 	{
+		name: "redis/fast-path-ignores-record",
+		file: "backends/redislock/lua/acquire_free.lua",
+		old:  "call('PTTL', KEYS[1]) ~= -2",
+		new:  "call('PTTL', KEYS[1]) == -1",
+		pkg:  "./tests/redislock", test: "^TestSingleFastPathsRetention$",
+	},
+	{
+		name: "redis/fast-path-deletes-kept-record",
+		file: "backends/redislock/lua/release_free.lua",
+		old:  " and keptUntil < 0 then",
+		new:  " then",
+		pkg:  "./tests/redislock", test: "^TestSingleFastPathsRetention$",
+	},
+	{
+		name: "redis/merged-calls-share-ttl",
+		file: "backends/redislock/internal/server/merge.go",
+		old:  "return r.Args[i] != arg",
+		new:  "return i != 1 && r.Args[i] != arg",
+		pkg:  "./tests/redislock", test: "^TestSingleMergedArguments$",
+	},
+	{
 		name: "redis/script-shared-behind-proxy",
 		file: "backends/redislock/internal/server/topology.go",
 		old:  "t.Layout == redisclient.Single",
