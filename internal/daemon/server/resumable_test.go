@@ -48,6 +48,18 @@ func TestValidityOfAConfirmedTryLock(t *testing.T) {
 	})
 }
 
+func TestCallIsShortWithALongWindow(t *testing.T) {
+	inBubble(t, func(t *testing.T, _ *memlock.Backend, post func(string, string) reply) {
+		post("TryLock", lockK).want(t, 200)
+		sent := time.Now()
+		post("Acquire", withID("x")).want(t, 409)
+		// The last attempt starts within the 5 s, or at their end.
+		if got := time.Since(sent); got < 5*time.Second || got > 5*time.Second+responseDelay {
+			t.Errorf("the call took %v", got)
+		}
+	})
+}
+
 func TestOwnerOfAnIDNeverChanges(t *testing.T) {
 	onTwoNodes(t, "", func(t *testing.T, a, _ node) {
 		equal(t, "the owner", a.post("TryLock", withID("x", "label", "job")).lock(t).Owner, "job/F7IFLHIMCTJKQHFG357NTHKBLX")
