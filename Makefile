@@ -10,6 +10,10 @@ export GOFLAGS := $(strip $(GOFLAGS) -buildvcs=false -trimpath)
 
 bin := $(CURDIR)/bin
 gotest := scripts/go-test.sh
+python := "$$('$(CURDIR)/scripts/python-tools.sh')/python"
+ruff := cd clients/python && $(python) -m ruff --config pyproject.toml
+python_sources := . ../../examples/python
+npm := npm --prefix clients/typescript
 # The build tags of tests that `make test` leaves out.
 tags := -tags long,compat
 
@@ -31,24 +35,29 @@ help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: check
-check: lint arch tidy ## linters, import rules and go.mod
+check: lint lint-clients arch tidy ## linters, type checkers, import rules and go.mod
 
 .PHONY: servers
 servers: # install the servers that the tests start, if they are missing
 	@scripts/install-servers.sh
 
 .PHONY: test
-test: servers ## unit, conformance and safety tests on real servers, with the race detector
+test: servers test-clients ## unit, conformance and safety tests on real servers, with the race detector
 	$(gotest) -count 1 -timeout 10m -p 2 -skip '^TestFaultTable$$' work
 	@# The table runs alone: beside another package's compiler and servers, its clients time out.
 	$(gotest) -count 1 -timeout 10m -run '^TestFaultTable$$' ./tests/faulttable
+
+.PHONY: test-clients
+test-clients: client-tools # the unit tests; the scenarios are Go tests, in tests/clients
+	cd clients/python && $(python) -m pytest -q
+	$(npm) test
 
 .PHONY: mutants
 mutants: servers ## check that the tests catch planted bugs; ARGS='-run core/ -v'
 	go run ./tests/mutants $(ARGS)
 
 .PHONY: test-long
-test-long: servers ## the same, plus failover loops, storms and further topologies
+test-long: servers test-clients ## the same, plus failover loops, storms and further topologies
 	$(gotest) -count 1 -timeout 40m -p 1 -tags long work
 
 .PHONY: test-versions
@@ -60,11 +69,11 @@ compat: servers ## compare the API and the stored formats with the supported rel
 	scripts/compat.sh
 
 .PHONY: install-check
-install-check: ## install HEAD as a user would: go install, go get and the deb
+install-check: ## install HEAD as a user would: go install, go get, the deb, pip and npm
 	scripts/install-check.sh
 
 .PHONY: dist
-dist: ## write archives, packages and checksums to dist/; PLATFORMS='linux/amd64 …'
+dist: ## write archives, packages, the clients and checksums to dist/; PLATFORMS='linux/amd64 …'
 	rm -rf dist
 	scripts/dist.sh dist $(PLATFORMS)
 
@@ -125,8 +134,16 @@ lint: tools
 	go vet $(tags) work
 	go vet $(tags) -vettool='$(bin)/dlmvet' work
 	'$(bin)/staticcheck' $(tags) -checks all work
-	'$(bin)/revive' -config tools/revive.toml ./...
+	'$(bin)/revive' -config tools/revive.toml -exclude clients/... ./...
 	go fix $(tags) -diff work
+
+.PHONY: lint-clients
+lint-clients: client-tools
+	$(ruff) check $(python_sources)
+	$(ruff) format --check $(python_sources)
+	cd clients/python && $(python) -m mypy --strict
+	$(npm) run typecheck
+	$(npm) run lint
 
 .PHONY: arch
 arch: tools # the import rules, see tools/arch
@@ -138,11 +155,17 @@ tidy:
 	for dir in . tests tools; do GOWORK=off go -C $$dir mod tidy -diff; done
 
 .PHONY: format
-format: tools ## format and modernise the sources
+format: tools client-tools ## format and modernise the sources
 	go fix $(tags) work
 	'$(bin)/gofumpt' -w .
+	$(ruff) format $(python_sources)
 
 .PHONY: tools
 tools: # the linters, as pinned in tools/go.mod
 	@cd tools && GOWORK=off go build -o '$(bin)/' ./arch ./dlmvet \
 		github.com/mgechev/revive honnef.co/go/tools/cmd/staticcheck mvdan.cc/gofumpt
+
+.PHONY: client-tools
+client-tools: # the Python tools and the npm packages, if they are missing
+	@scripts/python-tools.sh >/dev/null
+	@scripts/node-tools.sh

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds release archives, deb and rpm packages, and their checksums.
+# Builds release archives, deb and rpm packages, the clients, and their checksums.
 # Usage: dist.sh DIR [OS/ARCH...]. VERSION overrides the version taken from git.
 set -euo pipefail
 mkdir -p "$1"
@@ -58,5 +58,7 @@ for platform; do
 	done
 done
 
+scripts/dist-clients.sh "$out" "$VERSION"
+
 cd "$out"
-if command -v sha256sum >/dev/null; then sha256sum dlm_*; else shasum -a 256 dlm_*; fi >checksums.txt
+if command -v sha256sum >/dev/null; then sha256sum dlm[_-]*; else shasum -a 256 dlm[_-]*; fi >checksums.txt

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Installs the commit at HEAD outside the checkout in the three ways that the
 # README offers, and has each installation take one lock from several processes.
+# Then it installs the clients, with install-check-clients.sh.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 root=$PWD
@@ -76,4 +77,6 @@ for file in share/man/man1/dlm.1.gz share/man/man1/dlm-run.1.gz share/bash-compl
 	[[ -s deb/usr/$file ]] || fail "the deb lacks /usr/$file"
 done
 check_command deb/usr/bin/dlm
+
+"$root/scripts/install-check-clients.sh" "$work/deb/usr/bin/dlm" "$work/dist" "git+file://$work/repo" "$rev"
 echo "install-check: ok"

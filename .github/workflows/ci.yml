@@ -28,4 +28,9 @@ jobs:
           persist-credentials: false
       - name: Trust the checkout, which belongs to the runner's user
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      - name: Install venv, for the Python tools, and an npm that installs a repository's subdirectory
+        run: apt-get -qq update && apt-get -qq install -y python3-venv && npm install --global npm@11
       - run: .ci/run
