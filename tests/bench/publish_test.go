@@ -25,12 +25,13 @@ func TestPublish(t *testing.T) {
 		return map[string]string{"Data, MiB": data, "Server memory, MiB": "-"}
 	}
 	released := releasedReport{[]releasedSummary{{"redis", 7, cells("1"), cells("9"), cells("2")}}}
-	sections := "kept\n"
+	var sections strings.Builder
+	sections.WriteString("kept\n")
 	for _, name := range []string{"comparison", "callers", "growth", "released"} {
-		sections += "<!-- " + name + " -->\nold\n<!-- /" + name + " -->"
+		sections.WriteString("<!-- " + name + " -->\nold\n<!-- /" + name + " -->")
 	}
 	err := errors.Join(writeJSON(file, &r), writeJSON(raftFile, &raft), writeJSON(releasedFile, &released),
-		os.WriteFile(page, []byte(sections), 0o600), publish([]string{page, file, raftFile, releasedFile}))
+		os.WriteFile(page, []byte(sections.String()), 0o600), publish([]string{page, file, raftFile, releasedFile}))
 	if err != nil {
 		t.Fatal(err)
 	}

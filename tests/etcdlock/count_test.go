@@ -26,6 +26,8 @@ type crowded struct {
 	work work
 	req  driver.Request
 	base string // of the holders' names
+
+	loseResponses atomic.Bool
 }
 
 // crowdedLocks runs a test for each way to join many holders. A semaphore has room for two more.
@@ -54,12 +56,19 @@ func newCrowded(r *fixture, req driver.Request) *crowded {
 	if req.Mode == driver.Shared {
 		c.base = r.prefix + "k\x001/s/"
 	}
-	c.b = c.backend(nil, c.work.count)
-	for i := range crowd {
-		c.store(fmt.Sprint(c.base, i), "2 1 h 1 1")
-	}
+	c.b = c.backend(nil, c.work.count, loseAnswers(&c.loseResponses))
+	c.addHolders("", crowd)
 	c.Must(c.b.Release(c.Ctx(), c.Granted(c.b, c.request("first"))))
 	return c
+}
+
+func (c *crowded) addHolders(name string, n int) {
+	c.Helper()
+	var puts []clientv3.Op
+	for i := range n {
+		puts = append(puts, clientv3.OpPut(fmt.Sprint(c.base, name, i), "2 1 h 1 1"))
+	}
+	c.Must(errOf(c.admin.Txn(c.Ctx()).Then(puts...).Commit()))
 }
 
 // store writes a record as another process would.
@@ -165,15 +174,26 @@ func TestUnknownRecordBlocksBesideManyHolders(t *testing.T) {
 	}
 }
 
+// A retry finds the ticket of a request whose response was lost.
+func TestManyHoldersAndLostResponse(t *testing.T) {
+	crowdedLocks(t, func(c *crowded) {
+		c.loseResponses.Store(true)
+		if _, err := c.b.Acquire(c.Ctx(), c.request("o")); err == nil || errors.Is(err, driver.ErrNotApplied) {
+			c.Fatalf("%v, want an unknown outcome", err)
+		}
+		c.loseResponses.Store(false)
+		c.Must(c.b.Release(c.Ctx(), c.Granted(c.b, c.request("o"))))
+		if n := len(c.keys("k")); n != crowd {
+			c.Errorf("%d tickets, want %d", n, crowd)
+		}
+	})
+}
+
 // More records have changed than one request reads.
 func TestManyNewHolders(t *testing.T) {
 	t.Parallel()
 	c := newCrowded(newFixture(t, single(t)), driver.Request{Limit: 1000, TTL: time.Hour, Enqueue: true})
-	var puts []clientv3.Op
-	for i := range 110 {
-		puts = append(puts, clientv3.OpPut(fmt.Sprint(c.base, "new", i), "2 1 h 1 1"))
-	}
-	c.Must(errOf(c.admin.Txn(c.Ctx()).Then(puts...).Commit()))
+	c.addHolders("new", 110)
 	c.Must(c.b.Release(c.Ctx(), c.Granted(c.b, c.request("lists"))))
 	c.work.read.Store(0)
 	c.Granted(c.b, c.request("counts"))
