@@ -36,14 +36,14 @@ var storeMutants = []mutant{
 		file: "backends/redislock/lua/acquire_free.lua",
 		old:  "call('PTTL', KEYS[1]) ~= -2",
 		new:  "call('PTTL', KEYS[1]) == -1",
-		pkg:  "./tests/redislock", test: "^TestSingleFastPathsRetention$",
+		pkg:  "./tests/redislock", test: "^TestUnkeptKeyFindsRecord$",
 	},
 	{
 		name: "redis/fast-path-deletes-kept-record",
 		file: "backends/redislock/lua/release_free.lua",
 		old:  " and keptUntil < 0 then",
 		new:  " then",
-		pkg:  "./tests/redislock", test: "^TestSingleFastPathsRetention$",
+		pkg:  "./tests/redislock", test: "^TestUnkeptKeyFindsRecord$",
 	},
 	{
 		name: "redis/merged-calls-share-ttl",

@@ -27,6 +27,23 @@ func useUpKeptKeys(t *testing.T, b *redislock.Backend) {
 	})
 }
 
+// Calls that keep no record still respect the one that they find.
+func TestUnkeptKeyFindsRecord(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	b := r.backend(redislock.Options{})
+	useUpKeptKeys(t, b)
+	mustAcquire(t, b, request("held", "a", time.Minute))
+	if _, err := try(t, b, "held", "b"); !errors.Is(err, driver.ErrHeld) {
+		t.Errorf("a second owner got %v, want ErrHeld", err)
+	}
+	grant(t, r.backend(redislock.Options{KeepTokens: 24 * time.Hour}), "free")
+	grant(t, b, "free")
+	if left := r.admin.PTTL(t.Context(), record(r.prefix, "free")).Val(); left < 23*time.Hour {
+		t.Errorf("a record that was to be kept for a day has %v left", left)
+	}
+}
+
 // endings are the ways in which a key with one holder becomes free.
 var endings = map[string]struct {
 	ttl time.Duration
