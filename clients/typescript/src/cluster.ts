@@ -22,7 +22,7 @@ export interface Call<T> {
   onSend?: () => void;
 }
 
-/** How long close waits for releases and withdrawals. */
+/** Close waits for releases and withdrawals until none has succeeded in a period of this length. */
 const closeTimeoutMs = 5000;
 
 /** Sends calls of LockService to the selected node, and fails over. */
@@ -33,6 +33,8 @@ export class Cluster {
   /** Aborts when the client has finished closing. */
   readonly closed: AbortSignal = this.#closed.signal;
   readonly #cleanups = new Set<Promise<unknown>>();
+  /** The number of successful releases and withdrawals. */
+  #freed = 0;
   // A burst of calls must not open so many connections at once that the handshakes delay renewals.
   readonly #gates = { renew: new Gate(Infinity), hold: new Gate(32), call: new Gate(32), wait: new Gate(64) };
 
@@ -97,13 +99,11 @@ export class Cluster {
 
   /** Releases a lock or withdraws a request. The retries do not keep the process alive, but close waits for them. */
   free(body: Message, outageMs: number, onFailure?: (failure: Failure) => void): Promise<void> {
+    const decode = (): void => {
+      this.#freed++;
+    };
     return this.track(
-      this.call(
-        { method: "Release", lane: "hold", body, decode: () => undefined, signal: this.closed },
-        outageMs,
-        true,
-        onFailure,
-      ),
+      this.call({ method: "Release", lane: "hold", body, decode, signal: this.closed }, outageMs, true, onFailure),
     );
   }
 
@@ -119,7 +119,11 @@ export class Cluster {
     const drain = async (): Promise<void> => {
       while (this.#cleanups.size > 0) await Promise.allSettled(this.#cleanups);
     };
-    await until(this.clock, this.clock.now() + closeTimeoutMs, drain());
+    const drained = drain();
+    for (let before = -1; this.#cleanups.size > 0 && this.#freed > before;) {
+      before = this.#freed;
+      await until(this.clock, this.clock.now() + closeTimeoutMs, drained);
+    }
     this.#closed.abort(new ClosedError());
     this.runtime.transport.close();
   }

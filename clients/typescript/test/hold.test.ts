@@ -263,6 +263,15 @@ test("close waits for a function until its lease ends, and for silent nodes 5 s"
   assert.deepEqual([closed.at, world.busy], [2970 + 5000, false]);
 });
 
+test("close releases all locks, however long that takes", async () => {
+  const world = new World();
+  await Promise.all(Array.from({ length: 32 * 8 }, (_, i) => world.client.lock(`k${i}`)));
+  world.script = () => ok({}, 1000);
+  const closed = world.watch(world.client.close());
+  await world.clock.runTo(8000);
+  assert.deepEqual([closed.at, world.calls("Release").length], [8000, 32 * 8]);
+});
+
 test("a leader is notified a grace period early, and resigns only when its function has returned", async () => {
   const world = new World();
   let aborted: { at?: number } = {};

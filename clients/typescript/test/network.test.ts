@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFile, execFileSync } from "node:child_process";
+import dns from "node:dns/promises";
 import { once } from "node:events";
 import { copyFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import * as http from "node:http";
@@ -101,6 +102,16 @@ test("a renewal has its own connection while many calls wait", { timeout: 60_000
   await client.close();
   assert.deepEqual(new Set((await waits).map((wait) => wait.status)), new Set(["rejected"]));
   assert.equal(warn.mock.callCount(), 0);
+});
+
+test("an SRV name stands for its targets, under the name of its domain", async (t) => {
+  const hosts = new Set<unknown>();
+  const address = await serve(t, http.createServer(), (_, { headers }) => !hosts.add(headers.host));
+  const port = Number(address.split(":")[1]);
+  const resolve = t.mock.method(dns, "resolveSrv", () => Promise.resolve([{ name: "127.0.0.1", port }]));
+  await using client = new Client("dlm://_dlm._tcp.locks.test.");
+  await client.list();
+  assert.deepEqual([resolve.mock.calls[0]?.arguments, [...hosts]], [["_dlm._tcp.locks.test."], [`locks.test:${port}`]]);
 });
 
 /** Creates a self-signed certificate for a name. */
