@@ -77,6 +77,16 @@ export class LimitError extends DlmError {
   override name = "LimitError";
 }
 
+/** The daemon kept refusing the call because the client calls too often. */
+export class RateLimitedError extends LimitError {
+  override name = "RateLimitedError";
+}
+
+/** The client has too many locks or waiters. */
+export class QuotaExceededError extends LimitError {
+  override name = "QuotaExceededError";
+}
+
 /** The store or the daemon's version lacks the feature. */
 export class UnsupportedError extends DlmError {
   override name = "UnsupportedError";

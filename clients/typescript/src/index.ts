@@ -8,6 +8,8 @@ export {
   type LossReason,
   LostError,
   PermissionDeniedError,
+  QuotaExceededError,
+  RateLimitedError,
   ReleasedError,
   UnauthenticatedError,
   UnavailableError,

@@ -1,5 +1,5 @@
 import { onAbort, until } from "./async";
-import { messageOf, UnavailableError } from "./errors";
+import { InvalidError, messageOf, UnavailableError } from "./errors";
 import { exchange, type Runtime } from "./exchange";
 import { hostPort, type Target } from "./transport";
 import type { Endpoint } from "./url";
@@ -89,10 +89,7 @@ export class Nodes {
     const nodes = responded.filter((node) => !this.#clusterId || node.clusterId === this.#clusterId);
     // Nodes of different clusters would each grant the same key.
     if (new Set(nodes.map((node) => node.clusterId).filter(Boolean)).size > 1) {
-      throw new Failure(
-        new UnavailableError(`the nodes ${nodes.map(addressOf).join(", ")} belong to different clusters`),
-        "refused",
-      );
+      throw new Failure(new InvalidError(`the nodes ${nodes.map(addressOf).join(", ")} belong to different clusters`), "refused");
     }
     const lastFailure = (node: Node): number => this.#failed.indexOf(addressOf(node));
     const [best] = nodes.sort((a, b) => +b.available - +a.available || lastFailure(a) - lastFailure(b) || +b.leader - +a.leader);

@@ -4,9 +4,10 @@ import {
   type DlmError,
   HeldError,
   InvalidError,
-  LimitError,
   LostError,
   PermissionDeniedError,
+  QuotaExceededError,
+  RateLimitedError,
   UnauthenticatedError,
   UnavailableError,
   UnsupportedError,
@@ -107,9 +108,9 @@ function decodeError(detail: Message, request: Message): Failure {
     case "REASON_PERMISSION_DENIED":
       return new Failure(new PermissionDeniedError(why), "final");
     case "REASON_QUOTA_EXCEEDED":
-      return new Failure(new LimitError(why), "final");
+      return new Failure(new QuotaExceededError(why), "final");
     case "REASON_RATE_LIMITED":
-      return new Failure(new LimitError(why), "busy");
+      return new Failure(new RateLimitedError(why), "busy");
     case "REASON_GRANTS_PAUSED":
       return new Failure(new UnavailableError(why), "busy");
     default:

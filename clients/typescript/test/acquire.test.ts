@@ -120,7 +120,7 @@ test("a client that has never reached a node gives up after 10 s, but an electio
 const refusals: [Reply, typeof dlm.DlmError, string[]][] = [
   [refusal("INVALID"), dlm.InvalidError, ["a@0"]],
   [refusal("PERMISSION_DENIED"), dlm.PermissionDeniedError, ["a@0"]],
-  [refusal("QUOTA_EXCEEDED"), dlm.LimitError, ["a@0"]],
+  [refusal("QUOTA_EXCEEDED"), dlm.QuotaExceededError, ["a@0"]],
   [refusal("UNSUPPORTED"), dlm.UnsupportedError, ["a@0"]],
   [refusal("UNAUTHENTICATED"), dlm.UnauthenticatedError, ["a@0", "b@0", "c@50", "a@150"]],
   [refusal("UNAVAILABLE", { storeRefused: true }), dlm.UnavailableError, ["a@0", "b@0", "c@50", "a@150"]],
@@ -154,7 +154,7 @@ test("a rate limit is retried on the same node", async () => {
 test("nodes of different clusters are refused", async () => {
   const world = new World();
   world.script = ({ host, method }) => (method === "Info" ? ok({ properties: {}, available: true, clusterId: host }) : undefined);
-  await assert.rejects(world.client.lock("k"), /belong to different clusters/);
+  await assert.rejects(world.client.lock("k"), /InvalidError.*belong to different clusters/);
   assert.deepEqual(world.calls("Acquire"), []);
 });
 
