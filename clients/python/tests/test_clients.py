@@ -118,7 +118,7 @@ def test_loss_does_not_hide_the_bodys_exception(w, client):
 @pytest.mark.parametrize("call", [lambda c: c.acquire("k"), lambda c: c.lock("k").__enter__()])
 def test_keyboard_interrupt_withdraws(w, client, call):
     w.holders["k"] = "other", "1"
-    w.on_wait = lambda: signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+    w.on_wait = lambda: signal.raise_signal(signal.SIGUSR1)  # in the client's thread, so it does not wake this one
     previous = signal.signal(signal.SIGUSR1, signal.default_int_handler)
     try:
         with pytest.raises(KeyboardInterrupt):
@@ -176,7 +176,7 @@ def test_child_leaves_the_parents_lock_alone(w, client):
             status = 1
             try:
                 w.calls.clear()
-                assert (lock.held, lock.lost.wait()) == (False, True)
+                assert (lock.held, lock.lost.wait(0)) == (False, True)
                 assert pytest.raises(dlm.LostError, lock.release).value.reason == "forked"
                 w.now = 20
                 client.acquire("own", ttl=5)

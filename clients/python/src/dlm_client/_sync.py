@@ -2,16 +2,30 @@
 
 import math
 import threading
+import time
 from collections.abc import Iterator
+from concurrent import futures
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
-from typing import Self
+from typing import Self, TypeVar
 
 from ._base import BaseClient, BaseLock, note_loss
 from ._lease import Lease
 from ._protocol import Claim, KeyInfo, Leader, leader
 from ._runner import Runner
 from ._session import Session
+
+T = TypeVar("T")
+
+# Python runs a signal handler only when the main thread wakes. A signal does not wake it if it arrives just before
+# the thread blocks, or goes to another thread.
+_MAX_BLOCK = 0.25
+
+
+def _result(future: futures.Future[T]) -> T:
+    while not future.done():
+        futures.wait([future], _MAX_BLOCK)
+    return future.result()
 
 
 class _LossEvent(threading.Event):
@@ -25,12 +39,10 @@ class _LossEvent(threading.Event):
         return self._lease.loss() is not None
 
     def wait(self, timeout: float | None = None) -> bool:
-        left = math.inf if timeout is None else timeout
-        while left > 0 and not self.is_set():
-            step = min(left, self._lease.remaining() or threading.TIMEOUT_MAX)
-            if self.is_set() or super().wait(step):
+        end = time.monotonic() + (math.inf if timeout is None else timeout)
+        while not self.is_set() and (left := end - time.monotonic()) > 0:
+            if super().wait(min(left, self._lease.remaining() or _MAX_BLOCK, _MAX_BLOCK)):
                 break
-            left -= step
         return self.is_set()
 
 
@@ -47,7 +59,7 @@ class Lock(BaseLock):
 
     def release(self) -> None:
         """Release the lock, and raise LostError if it was lost. It can be called again."""
-        if loss := self._finish().result():
+        if loss := _result(self._finish()):
             raise loss
 
 
@@ -91,9 +103,9 @@ class Client(BaseClient):
         """Like `lock`, but the caller calls `Lock.release`."""
         lock = Lock(self._runner, self._claim(key, ttl, wait, shared, permits, label), None)
         try:
-            lock._acquire().result()
+            _result(lock._acquire())
         except BaseException:
-            lock._finish().result()
+            _result(lock._finish())
             raise
         return lock
 
@@ -110,11 +122,11 @@ class Client(BaseClient):
     def _hold(self, claim: Claim) -> Iterator[Lock]:
         lock = Lock(self._runner, claim, threading.current_thread())
         try:
-            lock._acquire().result()
+            _result(lock._acquire())
             lock.check()
             yield lock
         except BaseException as error:
-            note_loss(error, lock._finish().result())
+            note_loss(error, _result(lock._finish()))
             raise
         lock.release()
 
@@ -124,13 +136,13 @@ class Client(BaseClient):
 
     def get(self, key: str) -> KeyInfo:
         """Return a key's holders and waiters."""
-        return self._runner.submit(partial(Session.get, key=key)).result()
+        return _result(self._runner.submit(partial(Session.get, key=key)))
 
     def list(self, prefix: str = "") -> Iterator[KeyInfo]:
         """Iterate over the keys in use, in byte order."""
         after = ""
         while True:
-            page, after = self._runner.submit(partial(Session.page, prefix=prefix, after=after)).result()
+            page, after = _result(self._runner.submit(partial(Session.page, prefix=prefix, after=after)))
             yield from page
             if not after:
                 return
@@ -140,4 +152,4 @@ class Client(BaseClient):
 
         A lock whose `with` block is still running is released when the block ends.
         """
-        self._close(threading.current_thread()).result()
+        _result(self._close(threading.current_thread()))
