@@ -9,6 +9,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
@@ -39,7 +40,7 @@ func parseScale(args []string, stderr io.Writer) (*scaleSettings, error) {
 	flags.IntVar(&set.clients, "clients", 10_000, "managers, each with its own connection")
 	flags.IntVar(&set.locks, "locks", 1_000_000, "locks of all clients together")
 	flags.DurationVar(&set.ttl, "ttl", 2*time.Minute, "TTL of the locks; they are renewed after a third of it")
-	flags.DurationVar(&set.timeout, "timeout", 20*time.Second, "the clients' timeout; an idle client pings its node after half of it")
+	flags.DurationVar(&set.timeout, "timeout", 30*time.Second, "the clients' timeout; an idle client pings its node after half of it")
 	flags.DurationVar(&set.hold, "hold", 20*time.Second, "length of the phase in which the clients only renew")
 	switch err := flags.Parse(args); {
 	case errors.Is(err, flag.ErrHelp):
@@ -80,6 +81,10 @@ func measureScale(ctx context.Context, args []string, tb servers.TB, stdout, std
 	}
 	defer r.canary.stop()
 	defer r.print(stdout)
+	var progress sync.WaitGroup
+	defer progress.Wait()
+	defer cancel()
+	progress.Go(func() { logProgress(ctx, servers.DLMAddrs(r.nodes), stderr) })
 	for _, phase := range []struct {
 		name string
 		run  func(context.Context) error
@@ -119,6 +124,18 @@ func (r *scaleRun) start(ctx context.Context, stderr io.Writer) (err error) {
 	}
 	r.canary, err = startCanary(ctx, servers.DLMAddrs(r.nodes), r.snapshots.observer(r.nodes))
 	return err
+}
+
+// logProgress shows whether a long phase still advances.
+func logProgress(ctx context.Context, addrs []string, to io.Writer) {
+	for start := time.Now(); task.Sleep(ctx, 10*time.Second) == nil; {
+		for _, addr := range addrs {
+			if locks, err := readGauge(ctx, addr, "dlm_raft_locks"); err == nil { // one node is down for a time
+				fmt.Fprintf(to, "%.0f s: %.0f locks\n", time.Since(start).Seconds(), locks)
+				break
+			}
+		}
+	}
 }
 
 // ask has all client processes do something, and sums up their replies.

@@ -7,6 +7,8 @@ import (
 	"math"
 	"os"
 	"regexp"
+	"runtime"
+	"runtime/debug"
 	"strconv"
 	"strings"
 	"sync"
@@ -21,9 +23,11 @@ const (
 	scaleClientCommand = "scale-client"
 	scaleKeyPrefix     = "orders/"
 
-	// A process has this many clients connect or acquire at a time, and each
-	// client this many calls.
-	activeClients, callsPerClient = 4, 128
+	// A process has this many clients connect at a time.
+	connectingClients = 4
+	// It makes up to this many acquisitions at a time, and each client up to callsPerClient.
+	callsPerProcess, callsPerClient = 512, 128
+	maxAcquiringClients             = 32
 	// marginSteps is the resolution of margins, in parts of the TTL.
 	marginSteps = 1000
 	// maxErrorTexts bounds the different errors in a reply.
@@ -109,6 +113,9 @@ type scaleClients struct {
 
 // serveScaleClients answers requests until its input ends. It releases no locks.
 func serveScaleClients(ctx context.Context, out io.Writer) error {
+	// Real clients have machines of their own, so these leave the nodes what they can.
+	runtime.GOMAXPROCS(max(1, runtime.NumCPU()/4))
+	debug.SetGCPercent(300)
 	c := new(scaleClients)
 	return serveRequests(os.Stdin, out, func(req scaleRequest) (reply scaleReply, err error) {
 		switch req.Action {
@@ -136,14 +143,15 @@ func (c *scaleClients) connect(ctx context.Context, req scaleRequest) error {
 	c.managers, c.ttl = make([]*dlm.Manager, req.Clients.size()), req.TTL
 	c.locks = span{req.locksOf(0).From, req.locksOf(len(c.managers) - 1).To}
 	c.lost, c.awaited = make([]bool, c.locks.size()), make([]bool, c.locks.size())
-	return each(len(c.managers), activeClients, func(i int) (err error) {
+	return each(len(c.managers), connectingClients, func(i int) (err error) {
 		c.managers[i], err = remotelock.NewLockManager(ctx, req.Addrs, &dlm.LockConfig{Observer: c}, &remotelock.Options{Timeout: req.Timeout})
 		return err
 	})
 }
 
 func (c *scaleClients) acquire(ctx context.Context, req scaleRequest) error {
-	return each(len(c.managers), activeClients, func(i int) error {
+	together := callsPerProcess / min(req.AllLocks/req.AllClients, callsPerClient)
+	return each(len(c.managers), min(together, maxAcquiringClients), func(i int) error {
 		locks := req.locksOf(i)
 		return each(locks.size(), callsPerClient, func(j int) error {
 			_, err := c.managers[i].AcquireLock(ctx, fmt.Sprintf("%s%09d", scaleKeyPrefix, locks.From+j), req.TTL)
