@@ -57,7 +57,11 @@ func (a *acquisition) runResumable(ctx context.Context) (driver.Lease, error) {
 		ctx = access.NewContext(ctx, &relaxed)
 	}
 	if !a.req.Enqueue {
-		return a.attempt(ctx)
+		lease, err := a.attempt(ctx)
+		if err != nil {
+			return driver.Lease{}, err
+		}
+		return a.verify(ctx, lease)
 	}
 	var lapses time.Time // when the ticket does; zero if there is none
 	lease, err := a.repeat(ctx, func(err error) bool {
@@ -74,7 +78,7 @@ func (a *acquisition) runResumable(ctx context.Context) (driver.Lease, error) {
 		return true
 	})
 	if err == nil {
-		return lease, nil
+		return a.verify(ctx, lease)
 	}
 	detail := apiconv.EncodeError(err)
 	detail.NotApplied = detail.NotApplied && !a.stored
@@ -84,7 +88,31 @@ func (a *acquisition) runResumable(ctx context.Context) (driver.Lease, error) {
 	return driver.Lease{}, apiconv.Status(detail)
 }
 
-// runAndConfirm is runResumable for the full TTL. It takes two steps, so that a grant
+// verify makes sure that a grant has the request's mode, permits and TTL. An attempt
+// that does not enqueue can be granted a ticket as another call with the id wrote it.
+// For an owner that holds the key, the store compares the first two and applies the TTL.
+func (a *acquisition) verify(ctx context.Context, granted driver.Lease) (driver.Lease, error) {
+	if a.req.Enqueue {
+		return granted, nil
+	}
+	lease, err := a.attempt(ctx)
+	switch {
+	case errors.Is(err, driver.ErrInvalid):
+		return driver.Lease{}, err
+	case err != nil:
+		return driver.Lease{}, unconfirmed(err)
+	case lease.Token != granted.Token:
+		return driver.Lease{}, unconfirmed(errors.New("it has ended"))
+	}
+	return lease, nil
+}
+
+// unconfirmed does not wrap its cause: the request has had an effect, and the caller has no lock to lose.
+func unconfirmed(cause error) error {
+	return fmt.Errorf("the grant could not be confirmed; send the request again: %s", cause.Error())
+}
+
+// runAndConfirm is runResumable for the full TTL. It takes a further step, so that a grant
 // stays provisional if the store makes it after the call has failed or its caller has left.
 func (a *acquisition) runAndConfirm(ctx context.Context) (driver.Lease, error) {
 	ttl := a.req.TTL
@@ -98,8 +126,7 @@ func (a *acquisition) runAndConfirm(ctx context.Context) (driver.Lease, error) {
 	batch := []driver.Renewal{{Lease: lease}}
 	a.store.extend(ctx, batch)
 	if err := batch[0].Err; err != nil && !errors.Is(err, driver.ErrInvalid) {
-		// Not wrapped: the request has had an effect, and the caller has no lock to lose.
-		return driver.Lease{}, fmt.Errorf("the grant could not be confirmed; send the request again: %s", err.Error())
+		return driver.Lease{}, unconfirmed(err)
 	}
 	return batch[0].Lease, batch[0].Err
 }

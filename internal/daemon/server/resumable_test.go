@@ -41,10 +41,38 @@ func TestRepeatReturnsTheSameGrant(t *testing.T) {
 	}
 }
 
+// The holder expires, and the next call to serve the queue is a repeat that differs from its ticket.
+func TestRepeatIsNotGrantedOnTheTermsOfItsTicket(t *testing.T) {
+	for _, method := range []string{"TryLock", "Acquire"} {
+		for name, queued := range map[string][]string{"ttl": {"ttl", "1s"}, "mode": {"mode", "MODE_SHARED"}, "permits": {"permits", "2"}} {
+			onTwoNodes(t, method+" with another "+name, func(t *testing.T, a, b node) {
+				if name == "permits" {
+					a.post("TryLock", `{"key":"k","ttl":"1s","permits":2}`).want(t, 200)
+					a.post("TryLock", `{"key":"k","ttl":"1s","permits":2}`).want(t, 200)
+				} else {
+					a.post("TryLock", `{"key":"k","ttl":"1s"}`).want(t, 200)
+				}
+				a.post("Acquire", withID("x", append(queued, "wait", "0.001s")...)).want(t, 409)
+				time.Sleep(time.Second)
+				repeat := []string{"ttl", "5s"}
+				if method == "Acquire" {
+					repeat = append(repeat, "wait", "0s")
+				}
+				if r := b.post(method, withID("x", repeat...)); name == "ttl" {
+					equal(t, "the TTL", r.lock(t).Ttl.AsDuration(), 5*time.Second)
+					a.wantHeldFor(5 * time.Second)
+				} else {
+					r.want(t, 400, "REASON_INVALID")
+				}
+			})
+		}
+	}
+}
+
 func TestValidityOfAConfirmedTryLock(t *testing.T) {
 	inBubble(t, func(t *testing.T, _ *memlock.Backend, post func(string, string) reply) {
-		// The confirmation starts after one responseDelay.
-		post("TryLock", withID("x", "ttl", "3600s")).wantValidFor(t, 3564296*time.Millisecond)
+		// The confirmation starts after the responses to the attempt and its verification.
+		post("TryLock", withID("x", "ttl", "3600s")).wantValidFor(t, 3564593*time.Millisecond)
 	})
 }
 
