@@ -151,7 +151,7 @@ func (b *Backend) rollBackUnacked(ctx context.Context, cause server.Error, lease
 
 // withdrawIfAborted removes what a failed script has written, which Redis keeps.
 func (b *Backend) withdrawIfAborted(ctx context.Context, req driver.Request, cause error) error {
-	if !abortsScript(cause) {
+	if !abortsScript(cause) || rollback.Forbidden(ctx) {
 		return cause
 	}
 	if err := b.rollBack(ctx, leaseFor(req, 0)); err != nil && !abortsScript(err) {

@@ -9,7 +9,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/go-dlm/dlm/backends/remotelock"
+	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/tests/rig"
 	"github.com/go-dlm/dlm/tests/servers"
 )
@@ -109,6 +112,17 @@ func TestUnacknowledgedRepeatKeepsTheLock(t *testing.T) {
 		return strings.Contains(response, "acknowledge")
 	})
 	healthy.settle("Release", `{`+lock+`}`, 200)
+
+	// The Go client repeats its steps too.
+	req := driver.Request{Key: "k", Owner: "o", TTL: time.Hour, Limit: 1}
+	first, second := dial(t, &remotelock.Options{Timeout: time.Minute}, healthy.addr), dial(t, nil, unacknowledged.addr)
+	lease, err := first.Acquire(t.Context(), req)
+	must(t, err)
+	servers.Until(t, "the repeated step is not acknowledged", func() bool {
+		_, err := second.Acquire(t.Context(), req)
+		return err != nil && strings.Contains(err.Error(), "acknowledge")
+	})
+	must(t, first.Release(t.Context(), lease))
 }
 
 // The leader has the request in its log, and commits it when it is elected again.

@@ -54,8 +54,8 @@ var resumableMutants = []mutant{
 	{
 		name: "resumable/duplicate-withdraws-lock",
 		file: "internal/daemon/server/resumable.go",
-		old:  "return a.attempt(ctx)",
-		new:  "return a.run(ctx)",
+		old:  "\t\tlease, err := a.attempt(ctx)",
+		new:  "\t\tlease, err := a.run(ctx)",
 		pkg:  "./internal/daemon/server", test: "^TestLateDuplicateShortensNoLease",
 	},
 	{
@@ -85,6 +85,20 @@ var resumableMutants = []mutant{
 		old:  "if err != nil {\n\t\tselect",
 		new:  "if false {\n\t\tselect",
 		pkg:  "./internal/daemon/server", test: "^TestFailedWithdrawalIsRetried$/^TryLock$",
+	},
+	{
+		name: "resumable/granted-on-other-terms",
+		file: "internal/daemon/server/resumable.go",
+		old:  "if a.req.Enqueue {\n\t\treturn granted, nil",
+		new:  "if granted.Token != 0 {\n\t\treturn granted, nil",
+		pkg:  "./internal/daemon/server", test: "^TestRepeatIsNotGrantedOnTheTerms",
+	},
+	{
+		name: "resumable/step-rolls-back-duplicate",
+		file: "internal/daemon/server/driver_service.go",
+		old:  "ctx, cancel := context.WithTimeout(rollback.Forbid(ctx),",
+		new:  "_ = rollback.Forbid\n\tctx, cancel := context.WithTimeout(ctx,",
+		pkg:  "./tests/daemon", test: "^TestUnacknowledgedRepeat",
 	},
 	{
 		name: "resumable/rollback-allowed",

@@ -1,7 +1,8 @@
 // Package rollback tells a backend whether it may undo a failed Acquire.
 //
 // Package dlm never repeats an Acquire once it uses the grant, so a backend may remove
-// the owner's grant when the call fails. The daemon can receive a duplicate at any time.
+// the owner's grant when the call fails. The daemon can receive a duplicate at any time,
+// or still be serving a call that its client has repeated on another node.
 package rollback
 
 import "context"

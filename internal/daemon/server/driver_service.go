@@ -12,6 +12,7 @@ import (
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/apiconv"
+	"github.com/go-dlm/dlm/internal/backend/rollback"
 	"github.com/go-dlm/dlm/internal/daemon/access"
 )
 
@@ -44,7 +45,8 @@ func (s driverService) Batch(ctx context.Context, req *dlmv1.BatchRequest) (*dlm
 	if len(req.Steps) > apiconv.MaxSteps {
 		return nil, apiconv.Invalidf("the batch has %d steps, must have at most %d", len(req.Steps), apiconv.MaxSteps)
 	}
-	ctx, cancel := context.WithTimeout(ctx, clock.timeout(req, maxBatchTime))
+	// After a broken connection, the client may already hold a lock through another node.
+	ctx, cancel := context.WithTimeout(rollback.Forbid(ctx), clock.timeout(req, maxBatchTime))
 	defer cancel()
 
 	res := &dlmv1.BatchResponse{Results: s.runSteps(ctx, req), Now: clock.now()}
