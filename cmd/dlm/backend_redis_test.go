@@ -101,7 +101,8 @@ func TestRedisPasswordIsNotShown(t *testing.T) {
 		"redis://u:1/S3CRET@h", "redis://u:1?S3CRET@h", "redis://u:1?S3CRET=1@h", "redis://u:1#S3CRET@h", "redis://u:S3CRET",
 		"redis://u:S3CRET@", "redis://u:S3CRET@h:x", "redis://u:S3CRET@h/x", "redis://u:S3CRET@h?x=1", "redis://u:S3CRET@a,b",
 		"redis://u:S3CRET @h", "redis://u:S3CRET\x01@h", "redis://u:S3CRET[@h", "bogus://u:S3CRET@h", "redis+quorum://u:S3CRET@h",
-		"redis://h?password=S3CRET&x=1", "redis://h/0&password=S3CRET", "redis://h?db=1?password=S3CRET",
+		"redis://h?password=S3CRET&x=1", "redis://h/0&password=S3CRET", "redis://h&password=S3CRET",
+		"redis://h?db=1?password=S3CRET",
 	} {
 		code, out, msg := call(t.Context(), map[string]string{"DLM_BACKEND": text}, "ls")
 		if code != 64 || strings.Contains(out+msg, "S3CRET") || !isMessage(msg, "DLM_BACKEND: ") {

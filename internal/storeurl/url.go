@@ -63,7 +63,7 @@ func Parse(text string, env dlmurl.Env) (*URL, error) {
 	if parsed.Fragment != "" {
 		return nil, errors.New("the URL contains #; write %23 instead")
 	}
-	if secretInPath.MatchString(parsed.EscapedPath()) || secretInValue.MatchString(parsed.RawQuery) {
+	if secretInPath.MatchString(authority[at:]+parsed.EscapedPath()) || secretInValue.MatchString(parsed.RawQuery) {
 		return nil, errors.New("write ? before the first parameter and & between parameters")
 	}
 	u := &URL{URL: parsed, env: env}
