@@ -60,7 +60,7 @@ def check(lock):
     try:
         lock.check()
     except dlm.LostError as error:
-        return {"held": False, "reason": "removed" if error.reason in ("gone", "taken") else error.reason}
+        return {"held": False, "reason": "removed" if error.reason in ("gone", "taken", "released") else error.reason}
     return {"held": True, "remaining_ms": remaining * 1000}
 
 

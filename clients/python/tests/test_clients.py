@@ -1,17 +1,24 @@
 """The public API, with its real thread, on an injected clock and transport."""
 
 import asyncio
+import gc
+import itertools
+import logging
 import os
 import pickle
+import queue
 import signal
+import sys
 import threading
 import time
+from contextlib import contextmanager, suppress
+from logging.handlers import QueueHandler
 
 import pytest
 from fakes import Daemon
 
 import dlm_client as dlm
-from dlm_client import _base
+from dlm_client import _base, _nodes, _runner
 
 
 class World(Daemon):
@@ -44,6 +51,23 @@ def client(w):
     client._close(None)
 
 
+@contextmanager
+def ticking(w):
+    """Let the clock run, so that retries happen."""
+
+    def tick():
+        while not stop.wait(0.01):
+            w.now += 0.1
+
+    stop, thread = threading.Event(), threading.Thread(target=tick)
+    thread.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        thread.join()
+
+
 def in_asyncio(test):
     def run(w):
         async def main():
@@ -64,8 +88,9 @@ def test_block_holds_and_releases(w, client):
     assert (w.holders, lock.held, lock.lost.is_set(), lock.lost.wait(0.001)) == ({}, False, False, False)
     lock.release()
     assert len(w.log("Release")) == 1
-    with pytest.raises(dlm.LostError, match="was released"):
+    with pytest.raises(dlm.LostError, match="was released") as caught:
         lock.check()
+    assert caught.value.reason == "released"
 
 
 @pytest.mark.parametrize(
@@ -128,6 +153,87 @@ def test_keyboard_interrupt_withdraws(w, client, call):
     assert w.calls[-1].method == "Withdraw"
 
 
+def interrupt(call, step):
+    """Raise before the given line of a call, as a signal handler can. Return false if it has fewer lines."""
+    lines = itertools.count()
+
+    def trace(frame, event, _):
+        # Python ignores exceptions from finalizers and weak reference callbacks.
+        if frame.f_code.co_name in ("__del__", "_remove"):
+            return None
+        if event == "line" and next(lines) == step:
+            raise KeyboardInterrupt
+        return trace
+
+    with suppress(KeyboardInterrupt):
+        sys.settrace(trace)
+        try:
+            call()
+        finally:
+            sys.settrace(None)
+        return False
+    return True
+
+
+def test_interrupt_at_any_line_stops_no_renewal_and_leaks_no_lock(w, client):
+    def work():
+        with client.lock(f"k{next(keys)}") as lock:
+            lock.lost.wait(0.0001)
+
+    bystander, keys = client.acquire("bystander"), itertools.count()
+    # A trace function that raises can leave sys.exception() set. The generator confines that.
+    for _ in itertools.takewhile(bool, (interrupt(work, step) for step in itertools.count())):
+        client.get("k")
+    assert next(keys) > 100
+    gc.collect()
+    w.advance(client, 10)
+    while bystander.remaining != 30:
+        time.sleep(0.001)
+    renewals = [call.body for call in w.calls if call.time == 10 and call.method == "Extend"]
+    renewed = [lock["key"] for body in renewals for lock in body.get("locks", [body])]
+    assert renewed == ["bystander"]
+
+
+def test_interrupted_fork_does_not_stop_the_thread(client):
+    client.get("k")
+    _runner._before_fork()
+    try:
+        assert client.acquire("k").held
+    finally:
+        _runner._after_fork_in_parent()
+
+
+def test_warning_does_not_wait_for_a_locked_handler(monkeypatch):
+    records = queue.SimpleQueue()
+    handler = QueueHandler(records)
+    monkeypatch.setattr(logging.getLogger("dlm_client"), "handlers", [handler])
+    with handler.lock:
+        thread = threading.Thread(target=_nodes.warn, args=("locked handler",))
+        thread.start()
+        thread.join()
+    while records.get().message != "locked handler":
+        pass
+
+
+@pytest.mark.parametrize("kind", [dlm.Client, dlm.AsyncClient])
+def test_block_is_no_decorator(w, kind):
+    client = kind("dlm://a")
+    for block in client.lock("k"), client.lead("k", "n"):
+        assert not callable(block)
+
+
+def test_block_is_entered_once(client):
+    block = client.lock("k")
+    with block as lock:
+        pytest.raises(RuntimeError, block.__enter__).match("only once")
+        assert lock.held
+
+
+def test_held_error_names_the_key(w, client):
+    w.holders["pay"] = "other", "1"
+    pytest.raises(dlm.HeldError, client.acquire, "pay", wait=0).match("'pay'")
+
+
 def test_election_get_and_list(w, client):
     assert client.leader("e") is None
     with client.lead("e", "eu/node-1") as lock:
@@ -141,7 +247,8 @@ def test_election_get_and_list(w, client):
     "options",
     [{"key": key} for key in ("", "\u00e9" * 257, "\ud800", b"k", None)]
     + [{"ttl": ttl} for ttl in (0, -1, float("nan"), float("inf"), "30", True)]
-    + [{"wait": -1}, {"wait": False}, {"permits": 0}, {"permits": 1.5}, {"label": "a b"}, {"label": "x" * 129}],
+    + [{"wait": -1}, {"wait": False}, {"permits": 0}, {"permits": 1.5}, {"label": "a b"}, {"label": "x" * 129}]
+    + [{"shared": "false"}, {"shared": 1}],
 )
 def test_invalid_arguments(client, options):
     with pytest.raises(dlm.InvalidError, match=next(iter(options))):
@@ -167,7 +274,9 @@ def test_unused_thread_ends_and_starts_again(w, client):
     while thread.is_alive():
         w.now += 30
         thread.join(0.01)
-    assert client.acquire("k").held
+    w.faults["a"] = [lambda _: setattr(w, "now", w.now + 60) or "refused", "refused"]
+    with ticking(w):  # the new thread knows that the URL is right, so the wait outlasts the outage
+        assert client.acquire("k", ttl=1000).held
 
 
 def test_child_leaves_the_parents_lock_alone(w, client):

@@ -14,7 +14,7 @@ import dns.resolver
 import pytest
 
 import dlm_client as dlm
-from dlm_client import _config, _session
+from dlm_client import _config, _runner, _session
 from dlm_client._http import Http, Node
 
 
@@ -168,7 +168,7 @@ def test_timeout_closes_the_connection(url, not_applied):
 def test_child_shares_no_socket(server):
     with dlm.Client(f"dlm://{server.addr}?timeout=1m") as client:
         client.get("k")
-        descriptors = [sock.fileno() for sock in client._runner._loop.sockets]
+        descriptors = [sock.fileno() for sock in client._runner._workers[_runner._process()].loop.sockets]
         assert len(descriptors) == 3  # the connection, and the pair that wakes the loop
         if (pid := os.fork()) == 0:
             status = 1

@@ -1,25 +1,35 @@
 """The asyncio API."""
 
 import asyncio
-from collections.abc import AsyncIterator
-from concurrent.futures import Future
+import weakref
+from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
+from types import TracebackType
 from typing import Self, TypeVar
 
-from ._base import BaseClient, BaseLock, note_loss
+from ._base import BaseBlock, BaseClient, BaseLock, note_loss
 from ._errors import LostError
 from ._lease import Lease
 from ._protocol import Claim, KeyInfo, Leader, leader
-from ._runner import Runner
+from ._runner import Job, Runner
 from ._session import Session
 
 T = TypeVar("T")
 
 
-async def _shielded(future: Future[T]) -> T:
-    """Wait for work that must go on if the caller is cancelled."""
-    return await asyncio.shield(asyncio.wrap_future(future))
+async def _result(job: Job[T]) -> T:
+    """Wait for a job, which goes on if the caller is cancelled."""
+    loop, done = asyncio.get_running_loop(), asyncio.Event()
+    job.on_done = partial(_call_soon, loop, done.set)
+    while not job.result:
+        await done.wait()
+    return job.result()
+
+
+def _call_soon(loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
+    with suppress(RuntimeError):  # the loop is closed
+        loop.call_soon_threadsafe(callback)
 
 
 class _LossEvent(asyncio.Event):
@@ -46,7 +56,7 @@ class AsyncLock(BaseLock):
         self._timer: asyncio.TimerHandle | None = None
         self._task: asyncio.Task[object] | None = None  # the one in the block
         self._cancelled = False
-        self._lease.on_loss = self._notify
+        self._lease.on_loss = partial(_call_soon, self._loop, self._watch)
 
     async def release(self) -> None:
         """Release the lock, and raise LostError if it was lost. It can be called again."""
@@ -54,17 +64,13 @@ class AsyncLock(BaseLock):
             raise loss
 
     async def _enter(self) -> None:
-        await asyncio.wrap_future(self._acquire())
+        await _result(self._acquire())
         self._watch()
 
     async def _leave(self) -> LostError | None:
         self._task, finished = None, self._finish()
         self._watch()
-        return await _shielded(finished)
-
-    def _notify(self) -> None:
-        with suppress(RuntimeError):  # the loop is closed
-            self._loop.call_soon_threadsafe(self._watch)
+        return await _result(finished)
 
     def _watch(self) -> None:
         """Signal a loss, or run again at the deadline in case the background thread is late."""
@@ -76,6 +82,42 @@ class AsyncLock(BaseLock):
             self.lost.set()
             if self._task and not self._cancelled:
                 self._cancelled = self._task.cancel()
+
+
+@asynccontextmanager
+async def _hold(runner: Runner, claim: Claim, manager: Callable[[], object]) -> AsyncIterator[AsyncLock]:
+    if (task := asyncio.current_task()) is None:
+        raise RuntimeError("a lock's block must run in a task")
+    lock, cancelling = AsyncLock(runner, claim, task), task.cancelling()
+    lock._lease.manager = manager
+    try:
+        await lock._enter()
+        lock.check()
+        lock._task = task
+        try:
+            yield lock
+        finally:
+            # As in asyncio.timeout: a cancellation is ours only if nobody else has requested one.
+            only_ours = lock._cancelled and task.uncancel() <= cancelling
+    except BaseException as error:
+        loss = await lock._leave()
+        if loss and lock._cancelled and only_ours and isinstance(error, asyncio.CancelledError):
+            raise loss from error
+        note_loss(error, loss)
+        raise
+    await lock.release()
+
+
+class _Block(BaseBlock):
+    async def __aenter__(self) -> AsyncLock:
+        self._check_unused()
+        self._hold = _hold(self._runner, self._claim, weakref.ref(self))
+        return await self._hold.__aenter__()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        await self._hold.__aexit__(kind, error, traceback)
 
 
 class AsyncClient(BaseClient):
@@ -101,7 +143,7 @@ class AsyncClient(BaseClient):
 
         A loss cancels the task in the block, and the block then raises LostError.
         """
-        return self._hold(self._claim(key, ttl, wait, shared, permits, label))
+        return _Block(self._runner, self._claim(key, ttl, wait, shared, permits, label))
 
     async def acquire(
         self,
@@ -117,38 +159,16 @@ class AsyncClient(BaseClient):
         lock = AsyncLock(self._runner, self._claim(key, ttl, wait, shared, permits, label), None)
         try:
             await lock._enter()
+            return lock
         except BaseException:
             await lock._leave()
             raise
-        return lock
 
     def lead(
         self, key: str, node_id: str, *, ttl: float = 15, wait: float | None = None
     ) -> AbstractAsyncContextManager[AsyncLock]:
         """Lead an election for one term, in an `async with` block; see `Client.lead`."""
-        return self._hold(self._candidacy(key, node_id, ttl, wait))
-
-    @asynccontextmanager
-    async def _hold(self, claim: Claim) -> AsyncIterator[AsyncLock]:
-        if (task := asyncio.current_task()) is None:
-            raise RuntimeError("a lock's block must run in a task")
-        lock, cancelling = AsyncLock(self._runner, claim, task), task.cancelling()
-        try:
-            await lock._enter()
-            lock.check()
-            lock._task = task
-            try:
-                yield lock
-            finally:
-                # As in asyncio.timeout: a cancellation is ours only if nobody else has requested one.
-                only_ours = lock._cancelled and task.uncancel() <= cancelling
-        except BaseException as error:
-            loss = await lock._leave()
-            if loss and lock._cancelled and only_ours and isinstance(error, asyncio.CancelledError):
-                raise loss from error
-            note_loss(error, loss)
-            raise
-        await lock.release()
+        return _Block(self._runner, self._candidacy(key, node_id, ttl, wait))
 
     async def leader(self, key: str) -> Leader | None:
         """Return the leader of an election. The result can be stale at once."""
@@ -156,14 +176,14 @@ class AsyncClient(BaseClient):
 
     async def get(self, key: str) -> KeyInfo:
         """Return a key's holders and waiters."""
-        return await asyncio.wrap_future(self._runner.submit(partial(Session.get, key=key)))
+        return await _result(self._runner.submit(partial(Session.get, key=key)))
 
     async def list(self, prefix: str = "") -> AsyncIterator[KeyInfo]:
         """Iterate over the keys in use, in byte order."""
         after = ""
         while True:
             result = self._runner.submit(partial(Session.page, prefix=prefix, after=after))
-            page, after = await asyncio.wrap_future(result)
+            page, after = await _result(result)
             for info in page:
                 yield info
             if not after:
@@ -171,4 +191,4 @@ class AsyncClient(BaseClient):
 
     async def close(self) -> None:
         """End all waits and locks; see `Client.close`."""
-        await _shielded(self._close(asyncio.current_task()))
+        await _result(self._close(asyncio.current_task()))

@@ -1,14 +1,14 @@
 """What the synchronous and the asyncio API have in common."""
 
+import itertools
 import math
-from concurrent.futures import Future
 
 from . import _config
 from ._errors import LostError
 from ._http import Http
 from ._lease import Lease, now
 from ._protocol import Claim
-from ._runner import Runner
+from ._runner import Job, Runner
 
 
 class BaseClient:
@@ -24,7 +24,7 @@ class BaseClient:
     def _candidacy(self, key: str, node_id: str, ttl: float, wait: float | None) -> Claim:
         return Claim(key, ttl, math.inf if wait is None else wait, label=node_id, election=True)
 
-    def _close(self, caller: object) -> Future[None]:
+    def _close(self, caller: object) -> Job[None]:
         self._runner.closed = True
         return self._runner.submit(lambda session: session.close(caller))
 
@@ -62,18 +62,31 @@ class BaseLock:
     def check(self) -> None:
         """Raise LostError unless the lock is held. It reads the clock, and does no I/O."""
         if not self.held:
-            raise self._lease.loss() or LostError(f"the lock on {self.key!r} was released", self.key, self.token)
+            raise self._lease.loss() or LostError(
+                f"the lock on {self.key!r} was released", self.key, self.token, "released"
+            )
 
-    def _acquire(self) -> Future[None]:
+    def _acquire(self) -> Job[None]:
         return self._runner.submit(lambda session: session.acquire(self._lease))
 
-    def _finish(self) -> Future[LostError | None]:
+    def _finish(self) -> Job[LostError | None]:
         self._lease.end("released")
         if not self._lease.forked:
             return self._runner.submit(lambda session: session.finish(self._lease))
-        result: Future[LostError | None] = Future()
-        result.set_result(self._lease.loss())
-        return result
+        job = Job(lambda session: session.finish(self._lease))
+        job.result = self._lease.loss
+        return job
+
+
+class BaseBlock:
+    """The result of `lock` and `lead`. It is no decorator, which would not cover a coroutine's or generator's body."""
+
+    def __init__(self, runner: Runner, claim: Claim) -> None:
+        self._runner, self._claim, self._entries = runner, claim, itertools.count()
+
+    def _check_unused(self) -> None:
+        if next(self._entries):
+            raise RuntimeError("the result of lock() or lead() can be entered only once; call it again")
 
 
 def note_loss(error: BaseException, loss: LostError | None) -> None:

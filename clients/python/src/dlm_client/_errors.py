@@ -2,7 +2,7 @@
 
 from typing import Literal
 
-LossReason = Literal["expired", "gone", "taken", "closed", "forked"]
+LossReason = Literal["expired", "gone", "taken", "closed", "forked", "released"]
 
 
 class DlmError(Exception):

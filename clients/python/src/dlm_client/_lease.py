@@ -7,7 +7,6 @@ import secrets
 import sys
 import time
 from collections.abc import Callable
-from typing import Literal
 
 from ._errors import LossReason, LostError
 from ._protocol import Claim, Term
@@ -51,9 +50,11 @@ class Lease:
         self.span = claim.ttl  # the usable length of the latest term
         self.failure = ""  # of the latest renewal
         self.on_loss: Callable[[], object] = lambda: None
+        # A weak reference to the context manager, because an interrupt can keep its `__exit__` from running.
+        self.manager: Callable[[], object] = lambda: True
         self._clock, self._pid = clock, os.getpid()
         self._failures = 0
-        self._ends: list[LossReason | Literal["released"]] = []  # the first one counts
+        self._ends: list[LossReason] = []  # the first one counts
 
     def start(self, owner: str, token: int, sent: float, term: Term) -> bool:
         """Apply a grant whose request was sent at `sent`. Return false if it has already expired."""
@@ -88,13 +89,15 @@ class Lease:
         left = self.deadline - self._clock()
         if left <= 0 and not self._ends:
             self._ends.append("expired")
+        if not self.manager() and not self._ends:
+            self._ends.append("released")
         return 0 if self._ends or self.forked else left
 
     @property
     def forked(self) -> bool:
         return self._pid != os.getpid()
 
-    def end(self, reason: LossReason | Literal["released"]) -> None:
+    def end(self, reason: LossReason) -> None:
         """End the lease, unless it has already ended or expired."""
         if self.remaining() > 0:
             self._ends.append(reason)

@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import logging
 import math
+import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import TypeVar
@@ -16,11 +17,17 @@ from ._lease import backoff
 
 T = TypeVar("T")
 
-log = logging.getLogger("dlm_client")
+_log = logging.getLogger("dlm_client")
 
 RETRY_TIME = 10.0  # how long a new call tolerates an outage
 _SURVEY_GRACE = 0.25  # how long the first call waits for other nodes once one has responded
 _SURVEY_INTERVAL = 1.0
+
+
+def warn(message: str, *args: object) -> None:
+    """Log on another thread, because a handler can block, or an interrupted caller can have left it locked."""
+    with suppress(RuntimeError):  # no thread can be started
+        threading.Thread(target=_log.warning, args=(message, *args), name="dlm-log", daemon=True).start()
 
 
 def loop_time() -> float:
@@ -48,7 +55,7 @@ class Nodes:
         self.timeout, self.surveys, self._transport = config.timeout, Tasks(), transport
         self._nodes: dict[Endpoint, list[Node]] = {endpoint: [] for endpoint in config.endpoints}
         self._failed: dict[Node, int] = {}
-        self.refused_at = -math.inf  # when a daemon itself last responded with an error
+        self.reached = False  # a daemon has responded, so the URL is right
         self._sequence = itertools.count(1)
         self._clusters: dict[Node, str] = {}
         self._ready, self._surveyed = asyncio.Event(), -math.inf
@@ -116,15 +123,17 @@ class Nodes:
         """Send one request, to which the node may take `wait` longer than the timeout to respond."""
         try:
             response = await self._transport.post(node, f"LockService/{method}", body, wait + self.timeout)
-            return parse(protocol.decode(*response))
+            result = parse(protocol.decode(*response))
         except DlmError as error:
             if type(error) is not UnavailableError:
-                self.refused_at = loop_time()
+                self.reached = True
             if isinstance(error, UnavailableError | UnauthenticatedError | protocol.OldNodeError):
                 error.args = (f"{node}: {error}",)
                 self.demote(node)
                 await self._transport.close_idle(node)  # they may be just as dead
             raise
+        self.reached = True
+        return result
 
     async def retry(self, attempt: Callable[[], Awaitable[T]], until: float) -> T:
         """Repeat an attempt until it is served, or until the given time has passed and each node has failed."""
@@ -137,6 +146,7 @@ class Nodes:
                 old = old + 1 if isinstance(error, protocol.OldNodeError) else 0
                 if old >= count or (failures >= count and loop_time() >= until):
                     raise
-                log.log(logging.WARNING if failures == 10 * count else logging.DEBUG, "retrying: %s", error)
+                if failures == 10 * count:
+                    warn("retrying: %s", error)
                 if failures % count == 0 or isinstance(error, RateLimitedError):
                     await asyncio.sleep(min(backoff(math.ceil(failures / count)), max(until - loop_time(), 0)))

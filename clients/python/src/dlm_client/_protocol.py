@@ -104,6 +104,8 @@ class Claim:
         for name, value, least, most in (("ttl", self.ttl, 0.001, _MAX_TTL), ("wait", self.wait, 0, math.inf)):
             if isinstance(value, bool) or not isinstance(value, int | float) or not least <= value <= most:
                 raise errors.InvalidError(f"{name} is {value!r}, must be a number of seconds from {least} to {most}")
+        if type(self.shared) is not bool:
+            raise errors.InvalidError(f"shared is {self.shared!r}, must be True or False")
         if type(self.permits) is not int or not 1 <= self.permits <= 1 << 30:
             raise errors.InvalidError(f"permits is {self.permits!r}, must be an integer from 1 to {1 << 30}")
 

@@ -22,7 +22,7 @@ from ._errors import (
 )
 from ._http import Node, Transport
 from ._lease import Lease
-from ._nodes import RETRY_TIME, Nodes, Tasks, log, loop_time
+from ._nodes import RETRY_TIME, Nodes, Tasks, loop_time, warn
 from ._renewer import Renewer
 
 T = TypeVar("T")
@@ -43,8 +43,8 @@ _MAX_CALLS = 16  # first requests of acquisitions; and as many releases and read
 class Session:
     def __init__(self, config: Config, transport: Transport) -> None:
         self.transport, self.closed = transport, asyncio.Event()
-        self._nodes = Nodes(config, transport)
-        self._renewer = Renewer(self._nodes)
+        self.nodes = Nodes(config, transport)
+        self._renewer = Renewer(self.nodes)
         self._long_polls, self._short_polls = asyncio.Semaphore(_MAX_LONG_POLLS), asyncio.Semaphore(_MAX_SHORT_POLLS)
         self._arrivals, self._calls = asyncio.Semaphore(_MAX_CALLS), asyncio.Semaphore(_MAX_CALLS)
         self._turn = asyncio.Lock()
@@ -69,8 +69,8 @@ class Session:
         self._renewer.add(lease)
 
     async def _wait(self, lease: Lease) -> None:
-        claim, began = lease.claim, loop_time()
-        end, late = began + claim.wait, 0
+        claim = lease.claim
+        end, late = loop_time() + claim.wait, 0
         limit: asyncio.Semaphore | None = self._arrivals  # None for a long poll
         # Long polls go to the oldest waiters. The others keep their places with short polls.
         slot = asyncio.create_task(self._long_polls.acquire())
@@ -78,24 +78,25 @@ class Session:
             while late < _MAX_LATE_GRANTS:
                 attempt = partial(self._attempt, lease, limit, end)
                 try:
-                    if await self._nodes.retry(attempt, min(loop_time() + RETRY_TIME, end if claim.wait else math.inf)):
+                    if await self.nodes.retry(attempt, min(loop_time() + RETRY_TIME, end if claim.wait else math.inf)):
                         return
                     late += 1
                 except protocol.StillHeldError as held:
                     if loop_time() >= end:
-                        raise HeldError(str(held), claim.key, held.holder, held.remaining) from None
+                        message = f"cannot lock {claim.key!r}: {held}"
+                        raise HeldError(message, claim.key, held.holder, held.remaining) from None
                     if not slot.done():
                         pause = min(max(held.position, 1), held.resume_within / 2 or 1, end - loop_time())
                         await asyncio.wait([slot], timeout=pause)
                     limit = None if slot.done() else self._short_polls
                 except (UnavailableError, RateLimitedError):
                     # A wait outlasts an outage, but not an address at which no daemon has responded.
-                    if loop_time() >= end or not (claim.election or self._nodes.refused_at >= began):
+                    if loop_time() >= end or not (claim.election or self.nodes.reached):
                         raise
                 except (UnauthenticatedError, PermissionDeniedError, QuotaExceededError) as error:
                     if loop_time() >= end or not claim.election:
                         raise
-                    log.warning("still campaigning for %r: %s", claim.key, error)
+                    warn("still campaigning for %r: %s", claim.key, error)
                     await asyncio.sleep(min(_LONG_POLL, end - loop_time()))
             raise UnavailableError(f"each grant of {claim.key!r} expired before it arrived; raise the ttl")
         finally:
@@ -108,8 +109,8 @@ class Session:
             # Polls start one at a time. That keeps each pass of a busy loop short, and a renewal needs several passes.
             async with self._turn:
                 await asyncio.sleep(0)
-            node = await self._nodes.pick()
-            self._nodes.check_one_cluster()
+            node = await self.nodes.pick()
+            self.nodes.check_one_cluster()
             if not lease.remaining():  # its id may have been withdrawn
                 raise asyncio.CancelledError
             claim, sent, stored = lease.claim, loop_time(), lease.stored
@@ -117,7 +118,7 @@ class Session:
             lease.stored = lease.in_flight = True
             try:
                 request = claim.acquire(lease.request_id, wait)
-                owner, token, term = await self._nodes.call(node, "Acquire", request, protocol.grant, wait)
+                owner, token, term = await self.nodes.call(node, "Acquire", request, protocol.grant, wait)
             except DlmError as error:
                 lease.in_flight = _in_doubt(error)
                 lease.stored = stored or lease.in_flight or (isinstance(error, HeldError) and wait > 0)
@@ -127,7 +128,7 @@ class Session:
             if term.ttl < round(claim.ttl, 3) or sent + term.valid_for - loop_time() < claim.ttl / 2:
                 sent = loop_time()
                 try:
-                    term = await self._nodes.call(node, "Extend", claim.extend(owner, token), protocol.term)
+                    term = await self.nodes.call(node, "Extend", claim.extend(owner, token), protocol.term)
                 except LostError:
                     return False
             return lease.start(owner, token, sent, term)
@@ -142,7 +143,7 @@ class Session:
         if release and not (loss and loss.reason == "expired"):
             await asyncio.wait([release], timeout=_RELEASE_TIME if lease.token else _WITHDRAW_TIME)
             if not release.done():
-                log.warning("the release of %r is not confirmed; retrying in the background", lease.claim.key)
+                warn("the release of %r is not confirmed; retrying in the background", lease.claim.key)
             elif not loss:
                 return release.result()
         return loss
@@ -168,7 +169,7 @@ class Session:
         async def attempt(node: Node) -> None:
             nonlocal in_doubt
             try:
-                await self._nodes.call(node, "Release", body, dict)
+                await self.nodes.call(node, "Release", body, dict)
             except DlmError as error:
                 in_doubt = in_doubt or _in_doubt(error)
                 raise
@@ -179,26 +180,26 @@ class Session:
             # It is no loss if an earlier attempt may have succeeded, or if the lock has expired since the call.
             return None if in_doubt or loop_time() >= lease.deadline else lease.error(error.reason)
         except DlmError as error:
-            log.warning("cannot release %r, which is left to expire: %s", claim.key, error)
+            warn("cannot release %r, which is left to expire: %s", claim.key, error)
         return None
 
     async def get(self, key: str) -> protocol.KeyInfo:
         self._check_open()
         body = {"key": protocol.check_text("key", key, 1, 512)}
-        return await self._retry(lambda node: self._nodes.call(node, "Get", body, protocol.key_info), RETRY_TIME)
+        return await self._retry(lambda node: self.nodes.call(node, "Get", body, protocol.key_info), RETRY_TIME)
 
     async def page(self, prefix: str, after: str) -> tuple[list[protocol.KeyInfo], str]:
         self._check_open()
         body = {"prefix": protocol.check_text("prefix", prefix, 0, 512), "after": after}
-        slack = 2 * self._nodes.timeout
-        return await self._retry(lambda node: self._nodes.call(node, "List", body, protocol.page, slack), RETRY_TIME)
+        slack = 2 * self.nodes.timeout
+        return await self._retry(lambda node: self.nodes.call(node, "List", body, protocol.page, slack), RETRY_TIME)
 
     async def _retry(self, attempt: Callable[[Node], Awaitable[T]], duration: float) -> T:
         async def limited() -> T:
             async with self._calls:
-                return await attempt(await self._nodes.pick())
+                return await attempt(await self.nodes.pick())
 
-        return await self._nodes.retry(limited, loop_time() + duration)
+        return await self.nodes.retry(limited, loop_time() + duration)
 
     async def close(self, caller: object) -> None:
         """End all waits and locks. A lock whose block still runs is released when the block ends."""
@@ -215,7 +216,7 @@ class Session:
                 while self._releases:
                     await asyncio.wait(self._releases)
         self._renewer.requests.cancel()
-        self._nodes.surveys.cancel()
+        self.nodes.surveys.cancel()
         await self.transport.close_idle()
 
     def _check_open(self) -> None:

@@ -1,18 +1,19 @@
 """The synchronous API."""
 
 import math
+import queue
 import threading
 import time
+import weakref
 from collections.abc import Iterator
-from concurrent import futures
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from typing import Self, TypeVar
 
-from ._base import BaseClient, BaseLock, note_loss
+from ._base import BaseBlock, BaseClient, BaseLock, note_loss
 from ._lease import Lease
 from ._protocol import Claim, KeyInfo, Leader, leader
-from ._runner import Runner
+from ._runner import Job, Runner
 from ._session import Session
 
 T = TypeVar("T")
@@ -22,10 +23,13 @@ T = TypeVar("T")
 _MAX_BLOCK = 0.25
 
 
-def _result(future: futures.Future[T]) -> T:
-    while not future.done():
-        futures.wait([future], _MAX_BLOCK)
-    return future.result()
+def _result(job: Job[T]) -> T:
+    done: queue.SimpleQueue[None] = queue.SimpleQueue()
+    job.on_done = partial(done.put, None)
+    while not job.result:
+        with suppress(queue.Empty):
+            done.get(timeout=_MAX_BLOCK)
+    return job.result()
 
 
 class _LossEvent(threading.Event):
@@ -33,7 +37,8 @@ class _LossEvent(threading.Event):
 
     def __init__(self, lease: Lease) -> None:
         super().__init__()
-        self._lease = lease
+        self._lease, self._wakeups = lease, queue.SimpleQueue[None]()
+        lease.on_loss = partial(self._wakeups.put, None)
 
     def is_set(self) -> bool:
         return self._lease.loss() is not None
@@ -41,8 +46,9 @@ class _LossEvent(threading.Event):
     def wait(self, timeout: float | None = None) -> bool:
         end = time.monotonic() + (math.inf if timeout is None else timeout)
         while not self.is_set() and (left := end - time.monotonic()) > 0:
-            if super().wait(min(left, self._lease.remaining() or _MAX_BLOCK, _MAX_BLOCK)):
-                break
+            with suppress(queue.Empty):
+                self._wakeups.get(timeout=min(left, self._lease.remaining() or _MAX_BLOCK, _MAX_BLOCK))
+                self._wakeups.put(None)  # for the next waiter
         return self.is_set()
 
 
@@ -55,12 +61,35 @@ class Lock(BaseLock):
     def __init__(self, runner: Runner, claim: Claim, block: object) -> None:
         super().__init__(runner, claim, block)
         self.lost = _LossEvent(self._lease)
-        self._lease.on_loss = self.lost.set
 
     def release(self) -> None:
         """Release the lock, and raise LostError if it was lost. It can be called again."""
         if loss := _result(self._finish()):
             raise loss
+
+
+class _Block(BaseBlock):
+    def __enter__(self) -> Lock:
+        self._check_unused()
+        lock = self._lock = Lock(self._runner, self._claim, threading.current_thread())
+        lock._lease.manager = weakref.ref(self)
+        try:
+            _result(lock._acquire())
+            lock.check()
+            return lock
+        except BaseException as error:
+            note_loss(error, _result(lock._finish()))
+            raise
+
+    def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
+        try:
+            if error is None:
+                self._lock.release()
+            else:
+                note_loss(error, _result(self._lock._finish()))
+        except BaseException:
+            self._lock._finish()  # an interrupt may have come before the release began
+            raise
 
 
 class Client(BaseClient):
@@ -88,7 +117,7 @@ class Client(BaseClient):
         after `wait` seconds: by default DLM_WAIT, or never; 0 tries once. `shared` takes a read lock. `permits` is
         the capacity of a semaphore, of which this takes one. `label` is shown as the first part of the owner.
         """
-        return self._hold(self._claim(key, ttl, wait, shared, permits, label))
+        return _Block(self._runner, self._claim(key, ttl, wait, shared, permits, label))
 
     def acquire(
         self,
@@ -104,10 +133,10 @@ class Client(BaseClient):
         lock = Lock(self._runner, self._claim(key, ttl, wait, shared, permits, label), None)
         try:
             _result(lock._acquire())
+            return lock
         except BaseException:
             _result(lock._finish())
             raise
-        return lock
 
     def lead(
         self, key: str, node_id: str, *, ttl: float = 15, wait: float | None = None
@@ -116,19 +145,7 @@ class Client(BaseClient):
 
         If the lock cannot be renewed, its loss is signalled a fifth of the TTL early, so the work has time to stop.
         """
-        return self._hold(self._candidacy(key, node_id, ttl, wait))
-
-    @contextmanager
-    def _hold(self, claim: Claim) -> Iterator[Lock]:
-        lock = Lock(self._runner, claim, threading.current_thread())
-        try:
-            _result(lock._acquire())
-            lock.check()
-            yield lock
-        except BaseException as error:
-            note_loss(error, _result(lock._finish()))
-            raise
-        lock.release()
+        return _Block(self._runner, self._candidacy(key, node_id, ttl, wait))
 
     def leader(self, key: str) -> Leader | None:
         """Return the leader of an election. The result can be stale at once."""
