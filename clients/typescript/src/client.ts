@@ -1,3 +1,4 @@
+import { AsyncLocalStorage } from "node:async_hooks";
 import { Acquisition } from "./acquisition";
 import { onAbort, until } from "./async";
 import { checkKey, checkOptions, checkText, type Claim, leadClaim, lockClaim } from "./claim";
@@ -14,6 +15,13 @@ import { decodeGet, decodePage } from "./wire";
 
 /** The key of the constructor's second argument, with which tests replace the clock and the network. @internal */
 export const runtimeKey = Symbol("runtime");
+
+/** The locks whose functions the current code was called from. */
+const enclosing = new AsyncLocalStorage<Grant[]>();
+
+function refuseFunction(args: unknown[]): void {
+  if (args.some((arg) => typeof arg === "function")) throw new InvalidError("lock and tryLock take no function; use withLock");
+}
 
 /** A client of the dlm daemon. Share one per process. It keeps the process alive only while it holds a lock or makes a call. */
 export class Client implements AsyncDisposable {
@@ -46,12 +54,14 @@ export class Client implements AsyncDisposable {
   }
 
   /** Waits for the key, in order of arrival. The signal cancels only the wait. Release the lock, or declare it with `await using`. */
-  async lock(key: string, options: LockOptions = {}): Promise<Lock> {
+  async lock(key: string, options: LockOptions = {}, ...extra: never[]): Promise<Lock> {
+    refuseFunction([options, ...extra]);
     return (await this.#acquire(lockClaim(key, options, this.#settings), options.signal)).handle();
   }
 
   /** Like lock, but rejects with HeldError if the key is held or has waiters. */
-  async tryLock(key: string, options: TryOptions = {}): Promise<Lock> {
+  async tryLock(key: string, options: TryOptions = {}, ...extra: never[]): Promise<Lock> {
+    refuseFunction([options, ...extra]);
     checkOptions(options, ["ttlMs", "shared", "permits", "label", "signal"]);
     return this.lock(key, { ...options, waitMs: 0 });
   }
@@ -99,7 +109,7 @@ export class Client implements AsyncDisposable {
 
   /**
    * Ends all calls with ClosedError, signals the loss of all locks and releases them. A lock whose function still runs is
-   * kept until that settles or the lease ends. It never rejects.
+   * kept until that settles or the lease ends. Called from such a function, it does not wait. It never rejects.
    */
   close(): Promise<void> {
     this.#closing.abort(new ClosedError());
@@ -108,9 +118,10 @@ export class Client implements AsyncDisposable {
       if (!this.#sections.has(grant)) grant.release().catch(() => undefined);
     }
     const { clock } = this.#cluster;
-    return (this.#closed ??= Promise.all(
+    this.#closed ??= Promise.all(
       [...this.#sections].map(([{ lease }, done]) => until(clock, lease.validUntil, done)),
-    ).then(() => this.#cluster.close()));
+    ).then(() => this.#cluster.close());
+    return enclosing.getStore()?.some((grant) => this.#sections.has(grant)) ? Promise.resolve() : this.#closed;
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -147,7 +158,7 @@ export class Client implements AsyncDisposable {
     const lock = grant.handle();
     const outcome = Promise.resolve().then(() => {
       lock.check();
-      return fn(lock);
+      return enclosing.run([...(enclosing.getStore() ?? []).filter((outer) => !outer.ended()), grant], fn, lock);
     });
     const released = Promise.allSettled([outcome]).then(() => grant.release());
     this.#sections.set(

@@ -263,6 +263,24 @@ test("close waits for a function until its lease ends, and for silent nodes 5 s"
   assert.deepEqual([closed.at, world.busy], [2970 + 5000, false]);
 });
 
+test("close does not wait for the function that calls it", async () => {
+  const world = new World();
+  const section = world.watch(world.client.withLock("k", { ttlMs: 3000 }, () => world.client.close()));
+  await world.clock.runTo(9000);
+  assert.ok(lost("closed")(section.error));
+  assert.deepEqual([section.at, world.calls("Release").length, world.busy], [0, 1, false]);
+});
+
+test("lock and tryLock refuse a function", async () => {
+  const { client, seen } = new World();
+  const fn = (() => undefined) as never;
+  for (const method of ["lock", "tryLock"] as const) {
+    await assert.rejects(client[method]("k", {}, fn), /use withLock/);
+    await assert.rejects(client[method]("k", fn), /use withLock/);
+  }
+  assert.deepEqual(seen, []);
+});
+
 test("close releases all locks, however long that takes", async () => {
   const world = new World();
   await Promise.all(Array.from({ length: 32 * 8 }, (_, i) => world.client.lock(`k${i}`)));
