@@ -18,6 +18,7 @@ import (
 	_ "github.com/go-dlm/dlm"
 	_ "github.com/go-dlm/dlm/api/dlm/v1"
 	_ "github.com/go-dlm/dlm/api/dlm/v1/dlmv1connect"
+	_ "github.com/go-dlm/dlm/api/openapi"
 	_ "github.com/go-dlm/dlm/backends/consullock"
 	_ "github.com/go-dlm/dlm/backends/etcdlock"
 	_ "github.com/go-dlm/dlm/backends/pglock"

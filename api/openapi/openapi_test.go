@@ -1,4 +1,4 @@
-package api_test
+package openapi_test
 
 import (
 	"maps"
@@ -9,8 +9,8 @@ import (
 	"go.yaml.in/yaml/v3"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/go-dlm/dlm/api"
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
+	"github.com/go-dlm/dlm/api/openapi"
 )
 
 type schema struct {
@@ -38,7 +38,7 @@ type description struct {
 
 func TestOpenAPIMatchesTheProto(t *testing.T) {
 	var d description
-	if err := yaml.Unmarshal([]byte(api.OpenAPI), &d); err != nil {
+	if err := yaml.Unmarshal([]byte(openapi.YAML), &d); err != nil {
 		t.Fatal(err)
 	}
 	service := dlmv1.File_dlm_v1_dlm_proto.Services().ByName("LockService")
