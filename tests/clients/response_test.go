@@ -28,7 +28,7 @@ func (s *scene) wantLostGrant(lock *call, g *gateway) {
 		s.Errorf("the holders are %+v, want token %d for %v", holders, token, time.Duration(lock.TTL))
 	}
 	lock.release().want(agent.OK)
-	s.wantHolders(lock.Key)
+	s.awaitFree(lock.Key)
 }
 
 func lostTry(s *scene) {

@@ -135,6 +135,13 @@ func (s *scene) wantHolders(key string, tokens ...int64) {
 	must(s, s.checkHolders(key, tokens...))
 }
 
+// awaitFree waits for the release of a lock with longTTL. A client's release
+// returns after 5s at the latest, and then goes on in the background.
+func (s *scene) awaitFree(key string) {
+	s.Helper()
+	s.until(func() error { return s.checkHolders(key) })
+}
+
 // goLock acquires a key with the Go client.
 func (s *scene) goLock(key string, opts *dlm.AcquireOptions) *dlm.Lock {
 	s.Helper()

@@ -83,10 +83,11 @@ func rotatedCertificates(s *scene) {
 	front := servers.StartTLSFront(s, s.nodes[0].Addr())
 	c := s.open("dlms://" + front.Addr() + "?token=" + appToken + "&" + patient + "&" + front.Params())
 	lock := c.hold(agent.Request{Key: s.key("k"), TTL: renewedTTL})
+	long := c.hold(agent.Request{Key: s.key("long")})
 	front.Rotate()
 	lock.awaitRenewal()
-	lock.release().want(agent.OK)
-	s.wantHolders(lock.Key)
+	long.release().want(agent.OK)
+	s.awaitFree(long.Key)
 }
 
 // clusterWithTLS uses the URL that `dlm cluster init` prints.
