@@ -1,0 +1,2 @@
+// Package history records who held each lock, and how each hold ended.
+package history

@@ -1,0 +1,57 @@
+package history
+
+import (
+	"time"
+
+	"github.com/go-dlm/dlm/driver"
+)
+
+// Outcome says how a hold ended.
+type Outcome string
+
+const (
+	// Held means that the hold has not ended.
+	Held Outcome = "held"
+	// Released means that the holder released the lock.
+	Released Outcome = "released"
+	// Expired means that the lease ran out.
+	Expired Outcome = "expired"
+	// Forced means that the lock was released by force; see [Hold.ForcedBy].
+	Forced Outcome = "forced"
+	// Lost means that the holder lost the lock in another way; see [Hold.Reason].
+	Lost Outcome = "lost"
+	// Unknown means that the end of the hold was not recorded.
+	Unknown Outcome = "unknown"
+)
+
+// Abnormal reports whether the hold is known or presumed to have ended without a release.
+func (o Outcome) Abnormal() bool { return o == Expired || o == Forced || o == Lost }
+
+// Hold is one grant of a key, from its start to its end. Key, Token and Owner identify it.
+type Hold struct {
+	Key   string
+	Token int64
+	// Owner is the lock's value, and Label the part of it that names the holder.
+	Owner, Label string
+	// Client is the holder's name at the daemon, or empty.
+	Client string
+	Mode   driver.Mode
+	// Permits is 1 for a lock, the limit for a semaphore, and 0 if it is unknown.
+	Permits int
+	TTL     time.Duration
+	// Waited is the time in the queue.
+	Waited time.Duration
+	// Start and End are by the wall clock of whoever recorded them. End is zero while the
+	// outcome is Held. For Unknown, it is the last time that the hold was known to last.
+	Start, End time.Time
+	Outcome    Outcome
+	// Presumed reports that nobody saw the end: Outcome and End follow from the TTL and the
+	// holder's last sign of life.
+	Presumed bool
+	// Reason explains the outcome in a few words, or is empty.
+	Reason string
+	// ForcedBy names who forced the release, or is empty.
+	ForcedBy string
+	// ExitStatus is that of the command that dlm run started, or nil.
+	ExitStatus *int
+}
