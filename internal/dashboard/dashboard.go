@@ -21,6 +21,7 @@ import (
 
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/history"
 	"github.com/go-dlm/dlm/internal/apiconv"
 	"github.com/go-dlm/dlm/internal/daemon/access"
 )
@@ -39,6 +40,9 @@ type Config struct {
 	// Cluster returns the Raft status. Without a cluster it is nil, or returns
 	// errors.ErrUnsupported.
 	Cluster func(context.Context) (*dlmv1.StatusResponse, error)
+	// History reads the journal. Without a journal it is nil, or returns
+	// errors.ErrUnsupported.
+	History history.Reader
 	// Force authorizes, performs and audits a forced release. Nil turns them off.
 	Force func(*http.Request, *dlmv1.ForceReleaseRequest) (*dlmv1.ForceReleaseResponse, error)
 }
