@@ -1,13 +1,41 @@
 #!/usr/bin/env bash
 # Installs the servers that tests start as child processes, those that are
 # missing, with apt-get. The services of the packages are not started; one that
-# runs already is left alone. Those that are no packages are built. It says nothing
-# if there is nothing to do.
+# runs already is left alone. Those that Debian lacks are built, or come from
+# conda-forge. It says nothing if there is nothing to do.
 set -euo pipefail
+root=$(cd "$(dirname "$0")/.." && pwd)
 
 # Where they cannot be built, tests skip them, or fail if they must not.
-(cd "$(dirname "$0")/.." && go run ./tests/servers/buildservers) ||
+(cd "$root" && go run ./tests/servers/buildservers) ||
 	echo "install-servers: not all servers could be built" >&2
+
+# conda_install PACKAGE=VERSION... installs into the user's cache, once. The directory
+# is named after the first package, as tests/servers/conda.go expects.
+conda_install() (
+	dir=${XDG_CACHE_HOME:-$HOME/.cache}/dlm-test-servers/${1/=/-}
+	[[ ! -e $dir/installed ]] || return 0
+	command -v micromamba >/dev/null || return 1
+	mkdir -p "${dir%/*}" && exec 9>"$dir.lock" || return 1
+	if command -v flock >/dev/null; then # macOS has none
+		flock 9
+	fi
+	[[ ! -e $dir/installed ]] || return 0
+	echo "install-servers: installing $*"
+	rm -rf "$dir"
+	micromamba create -q -y -p "$dir" --override-channels -c conda-forge "$@" </dev/null && touch "$dir/installed"
+)
+
+while read -r -a specs; do
+	if ! conda_install "${specs[@]}"; then
+		problem="cannot install ${specs[*]}, which needs micromamba and access to conda-forge"
+		if [[ -n ${CI:-}${DLM_TEST_REQUIRE:-} ]]; then
+			echo "install-servers: $problem" >&2
+			exit 1
+		fi
+		echo "install-servers: SKIPPING the tests on ${specs[0]%%-*}: $problem" >&2
+	fi
+done <"$root/tests/servers/conda.txt"
 
 # The program or file that tests look for, and the Debian package that has it.
 # Some programs are where only their own tools look for them.
