@@ -1,0 +1,222 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/go-dlm/dlm/cmd/dlm/internal/timespec"
+	"github.com/go-dlm/dlm/history"
+)
+
+// maxGapLines keeps the gaps of a busy journal from hiding the table.
+const maxGapLines = 10
+
+// historyReport is the result of dlm history.
+type historyReport struct {
+	query   history.Query
+	page    history.Page
+	earlier *history.Hold // the last hold before an --at that matches none
+	now     time.Time     // all times are shown in its zone
+}
+
+// write prints the report for people.
+func (r *historyReport) write(w io.Writer) error {
+	var b strings.Builder
+	if period := r.period(r.query.Since, r.query.Until); period != "" {
+		fmt.Fprintf(&b, "Holds %s\n\n", period)
+	}
+	notes := r.gapNotes()
+	if len(r.page.Holds) == 0 {
+		b.WriteString(r.emptyNote() + "\n")
+	} else {
+		r.writeTable(&b, r.page.Holds...)
+		if r.page.Next != "" {
+			notes = append(notes, "There are earlier holds; raise --limit to see them.")
+		}
+	}
+	if !r.page.Complete {
+		notes = append(notes, "This journal has only the holds of programs that write to it.")
+	}
+	if len(notes) > 0 {
+		b.WriteString("\n" + strings.Join(notes, "\n") + "\n")
+	}
+	if r.earlier != nil {
+		b.WriteString("\nThe nearest earlier hold:\n")
+		r.writeTable(&b, *r.earlier)
+	}
+	_, err := io.WriteString(w, b.String())
+	return err
+}
+
+func (r *historyReport) writeTable(b *strings.Builder, holds ...history.Hold) {
+	t := newTable(b, "START", "DURATION", "WAITED", "KEY", "MODE", "TOKEN", "HOLDER", "EXIT", "OUTCOME")
+	for _, h := range holds {
+		start, duration, waited, exit := r.format(h.Start), round(r.duration(h)).String(), round(h.Waited).String(), "-"
+		switch {
+		case h.Outcome == history.Unknown:
+			duration = ">" + duration
+		case h.Presumed:
+			duration = "~" + duration
+		}
+		if h.ExitStatus != nil {
+			exit = strconv.Itoa(*h.ExitStatus)
+		}
+		mode := modeOf(h)
+		if h.Permits > 1 {
+			mode = fmt.Sprintf("%s(%d)", mode, h.Permits)
+		}
+		t.row(start, duration, waited, quote(redactKey(h.Key)), mode, strconv.FormatInt(h.Token, 10), quote(h.Owner), exit, describeOutcome(h))
+	}
+	_ = t.flush() // a Builder does not fail
+}
+
+// modeOf tells a semaphore's permit from an exclusive lock, which stores do not.
+func modeOf(h history.Hold) string {
+	if h.Permits > 1 {
+		return "permit"
+	}
+	return h.Mode.String()
+}
+
+func describeOutcome(h history.Hold) string {
+	text := string(h.Outcome)
+	if h.ForcedBy != "" {
+		text += " by " + h.ForcedBy
+	}
+	if h.Presumed {
+		text += " (presumed)"
+	}
+	if h.Reason != "" {
+		text += ": " + h.Reason
+	}
+	return printable(text)
+}
+
+// duration returns how long a hold lasted, or has lasted so far.
+func (r *historyReport) duration(h history.Hold) time.Duration {
+	if h.End.IsZero() {
+		h.End = r.now
+	}
+	return max(0, h.End.Sub(h.Start))
+}
+
+// emptyNote says that a key was free only if the journal proves it.
+func (r *historyReport) emptyNote() string {
+	switch q := r.query; {
+	case !r.page.Complete || len(r.page.Gaps) > 0:
+		return "No recorded hold matches."
+	case q.Key == "" || q.Holder != "" || q.Lost:
+		return "No hold matches."
+	default:
+		return "Nobody held " + quote(redactKey(q.Key)) + "."
+	}
+}
+
+var gapCauses = map[history.GapKind]string{
+	history.GapCounted: "short, released holds were counted instead of listed",
+	history.GapDropped: "records were dropped, because the journal failed or was too slow",
+	history.GapOffline: "nothing was recording",
+	history.GapBefore:  "the journal did not exist yet, or has deleted its records",
+}
+
+func (r *historyReport) gapNotes() (notes []string) {
+	for i, g := range r.page.Gaps {
+		if i == maxGapLines {
+			return append(notes, fmt.Sprintf("Earlier gaps: %d; --json lists them.", len(r.page.Gaps)-i))
+		}
+		text := "Gap " + r.period(g.From, g.To) + ": " + cmp.Or(gapCauses[g.Kind], printable(string(g.Kind)))
+		if g.Holds > 0 {
+			text += fmt.Sprintf(" (%d, of all keys)", g.Holds)
+		}
+		notes = append(notes, text+".")
+	}
+	return notes
+}
+
+// period describes two bounds, of which each may be zero.
+func (r *historyReport) period(from, to time.Time) string {
+	switch {
+	case from.IsZero() && to.IsZero():
+		return ""
+	case from.IsZero():
+		return "until " + r.format(to)
+	case to.IsZero():
+		return "since " + r.format(from)
+	case r.format(from) == r.format(to):
+		return "at " + r.format(from)
+	}
+	return "from " + r.format(from) + " to " + r.format(to)
+}
+
+func (r *historyReport) format(t time.Time) string { return timespec.Format(r.local(t)) }
+
+func (r *historyReport) local(t time.Time) time.Time { return t.In(r.now.Location()) }
+
+type (
+	historyJSON struct {
+		Since    time.Time  `json:"since,omitzero"`
+		Until    time.Time  `json:"until,omitzero"`
+		Holds    []holdJSON `json:"holds"`
+		Gaps     []gapJSON  `json:"gaps"`
+		Complete bool       `json:"complete"`
+		More     bool       `json:"more"`
+		Earlier  *holdJSON  `json:"earlier,omitempty"`
+	}
+	holdJSON struct {
+		Key        string          `json:"key"`
+		Token      string          `json:"token"`
+		Owner      string          `json:"owner"`
+		Label      string          `json:"label"`
+		Client     string          `json:"client,omitempty"`
+		Mode       string          `json:"mode"`
+		Permits    int             `json:"permits"`
+		TTL        int64           `json:"ttl_ms"`
+		Waited     int64           `json:"waited_ms"`
+		Start      time.Time       `json:"start,omitzero"`
+		End        time.Time       `json:"end,omitzero"`
+		Duration   int64           `json:"duration_ms"`
+		Outcome    history.Outcome `json:"outcome"`
+		Presumed   bool            `json:"presumed"`
+		Reason     string          `json:"reason,omitempty"`
+		ForcedBy   string          `json:"forced_by,omitempty"`
+		ExitStatus *int            `json:"exit_status,omitempty"`
+	}
+	gapJSON struct {
+		Kind  history.GapKind `json:"kind"`
+		From  time.Time       `json:"from,omitzero"`
+		To    time.Time       `json:"to,omitzero"`
+		Holds int64           `json:"holds"`
+	}
+)
+
+func (r *historyReport) toJSON() historyJSON {
+	out := historyJSON{
+		Since: r.local(r.query.Since), Until: r.local(r.query.Until),
+		Holds: []holdJSON{}, Gaps: []gapJSON{}, Complete: r.page.Complete, More: r.page.Next != "",
+	}
+	for _, h := range r.page.Holds {
+		out.Holds = append(out.Holds, r.holdToJSON(h))
+	}
+	for _, g := range r.page.Gaps {
+		out.Gaps = append(out.Gaps, gapJSON{g.Kind, r.local(g.From), r.local(g.To), g.Holds})
+	}
+	if r.earlier != nil {
+		out.Earlier = new(r.holdToJSON(*r.earlier))
+	}
+	return out
+}
+
+func (r *historyReport) holdToJSON(h history.Hold) holdJSON {
+	out := holdJSON{
+		Key: redactKey(h.Key), Token: strconv.FormatInt(h.Token, 10), Owner: h.Owner, Label: h.Label, Client: h.Client,
+		Mode: modeOf(h), Permits: h.Permits, TTL: h.TTL.Milliseconds(), Waited: h.Waited.Milliseconds(),
+		End: r.local(h.End), Duration: r.duration(h).Milliseconds(),
+		Outcome: h.Outcome, Presumed: h.Presumed, Reason: h.Reason, ForcedBy: h.ForcedBy, ExitStatus: h.ExitStatus,
+	}
+	out.Start = r.local(h.Start)
+	return out
+}
