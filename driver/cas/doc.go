@@ -1,2 +1,30 @@
-// Package cas builds a backend on any store that has a conditional write.
+// Package cas builds a backend on any store that has a conditional write, or
+// compare-and-swap. An adapter implements [Store]. [New] adds the fair queue, shared
+// mode, permits, downgrades, resizing, fencing tokens and cleanup. Deadlock detection
+// and atomic multi-key locks span keys, and are not offered.
+//
+// Each key is one record. A call reads it, applies the queue rules, and writes it on
+// condition of its version. A client remembers the records that it has used, so an
+// uncontended acquisition or release of such a key is one request. A new key takes five.
+//
+// # Guarantees
+//
+// Exclusion rests only on the conditional write, and lasts for as long as the store keeps
+// acknowledged writes. Deleting a record has the effect of a forced release.
+//
+// A record stores how long each lease has left, and a client counts that time on its
+// monotonic clock. A process that has not read the record before takes its age from the
+// store's clock, so a forward step of that clock can end a lease early; see
+// [Options.IgnoreStoreClock].
+//
+// Waiters write to the holder's record. They write less often the longer the queue is,
+// and all pause while a renewal is overdue, so they cannot cost the holder its lock.
+//
+// # Fencing token
+//
+// A key draws its tokens in blocks from the record [FloorKey], so they keep rising after
+// the key's record is deleted. The floor never lags behind the store's clock, in Unix
+// microseconds. Only if it is deleted too do tokens depend on that clock.
+//
+// docs/BACKENDS.md shows how to write an adapter.
 package cas

@@ -60,7 +60,7 @@ func inspectTellsTheTruth(e *env) {
 		e.fatalf("the holder is %+v, want %+v", h, lease)
 	}
 	slack := e.rounding()
-	if h.Held < e.unit/4-slack || h.Held > age+slack { // it was granted between began and granted
+	if h.Held < e.unit/4-slack-e.h.Overrun || h.Held > age+slack { // it was granted between began and granted
 		e.fatalf("Held is %v, want between %v and %v", h.Held, e.unit/4, age)
 	}
 	if !e.props.SessionLeases && (h.Remaining <= 0 || h.Remaining > lease.TTL || e.exact() && h.Remaining != lease.TTL-age) {

@@ -288,7 +288,7 @@ func lapsedWaiterAgrees(e *env) {
 	held := []driver.Lease{a.grant(permitFor("h1", 2)), a.grant(permitFor("h2", 2))}
 	b.enqueue(permitFor("w", 2))
 	// The ticket lapses, but is still stored.
-	time.Sleep(e.props.LivenessWindow)
+	time.Sleep(e.props.LivenessWindow + e.h.Overrun)
 	lease, err := a.resize(permitFor("up", 3), 2)
 	if err != nil {
 		e.fatalf("Resize from 2 to 3 with a free permit: %w", err)

@@ -27,6 +27,10 @@ type Harness struct {
 	// minimum is the backend's MinTTL.
 	Unit time.Duration
 
+	// Overrun is how long a grant or ticket may outlast its time, for example because the
+	// store's clock has a low resolution. Nothing may end early. The default is none.
+	Overrun time.Duration
+
 	// Kill simulates a crash of the client's process: it stops the client without
 	// releasing or withdrawing anything. It is required if the backend sets
 	// SessionLeases or has no LivenessWindow.

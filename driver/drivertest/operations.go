@@ -102,7 +102,7 @@ func (o *operator) tick() {
 		return
 	}
 	for {
-		until := o.model.doubt(opMargin, opMargin+o.slowest)
+		until := o.model.doubt(opMargin, opMargin+o.slowest+o.h.Overrun)
 		if until == 0 {
 			o.horizon = o.model.nextExpiry(o.model.now + min(o.ttl(0), o.model.life))
 			return
@@ -499,7 +499,7 @@ func (o *operator) pause(detail byte) {
 	o.steps++
 	o.note("everything ends")
 	// In the store a grant may begin as late as the call for it ended.
-	sleepUntil(o.start.Add(o.model.end() + opMargin + o.slowest + 1))
+	sleepUntil(o.start.Add(o.model.end() + opMargin + o.slowest + o.h.Overrun + 1))
 }
 
 // compare checks what the store says of a key.

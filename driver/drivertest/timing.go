@@ -103,7 +103,7 @@ func (e *env) expiry(granted time.Time, ttl time.Duration) time.Time {
 	if e.exact() {
 		return granted.Add(ttl + instant)
 	}
-	return granted.Add(ttl + ttl/20 + 2*time.Millisecond)
+	return granted.Add(ttl + ttl/20 + 2*time.Millisecond + e.h.Overrun)
 }
 
 // rounding returns by how much a duration that the store reports may differ from

@@ -1,0 +1,89 @@
+package cas
+
+import (
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/events"
+	"github.com/go-dlm/dlm/internal/backend/lockrules"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
+	"github.com/go-dlm/dlm/internal/backend/task"
+)
+
+// closeTimeout bounds the cleanup in Close.
+const closeTimeout = time.Second
+
+// Backend is a [driver.Backend] on a [Store]. It is safe for concurrent use. Concurrent
+// calls for one key share a write.
+type Backend struct {
+	store Store
+	opts  Options
+	name  storeerr.Package
+	id    string // names this client in its entries
+	start time.Time
+	life  time.Duration // of a ticket
+	// exactTickets is set by tests that check when a ticket lapses.
+	exactTickets bool
+
+	tasks  *task.Group
+	sweeps *task.Group // may go on during Close
+	hub    events.Hub
+	tokens tokenSource
+
+	mu       sync.Mutex
+	keys     map[string]*key
+	cleaning bool // the goroutine that removes idle keys runs
+}
+
+var _ interface {
+	driver.Backend
+	driver.Notifier
+	driver.Inspector
+	driver.Forcer
+	driver.Downgrader
+	driver.Resizer
+} = (*Backend)(nil)
+
+// New returns a backend on the store. It sends no request.
+func New(store Store, opts Options) (*Backend, error) {
+	if store == nil {
+		return nil, fmt.Errorf("%w: store is nil", driver.ErrInvalid)
+	}
+	opts, err := opts.withDefaults()
+	if err != nil {
+		return nil, err
+	}
+	return &Backend{
+		store: store, opts: opts, name: storeerr.Package(opts.Name), id: newID(), start: time.Now(),
+		life: lockrules.TicketLife(opts.LivenessWindow), tasks: task.NewGroup(), sweeps: task.NewGroup(),
+		tokens: tokenSource{turn: make(chan struct{}, 1)}, keys: make(map[string]*key),
+	}, nil
+}
+
+// now reads the backend's monotonic clock.
+func (b *Backend) now() time.Duration { return time.Since(b.start) }
+
+// Properties implements [driver.Backend].
+func (b *Backend) Properties() driver.Properties {
+	p := lockrules.Properties(b.opts.Name, b.opts.LivenessWindow)
+	p.Deadlocks, p.MultiAcquire = false, false
+	return p
+}
+
+// Close implements [driver.Backend]. It spends up to a second on deleting the records of
+// the free keys that it has used, so the store must still be open.
+func (b *Backend) Close() error {
+	if !b.tasks.Stop() {
+		return nil
+	}
+	b.hub.Close()
+	b.tasks.Wait()
+	timeout := time.AfterFunc(closeTimeout, func() { b.sweeps.Stop() })
+	defer timeout.Stop()
+	defer b.sweeps.Stop()
+	b.deleteRecords(b.sweeps.Context(), b.forgetIdleKeys(0))
+	b.sweeps.Wait()
+	return nil
+}

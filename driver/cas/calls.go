@@ -1,0 +1,112 @@
+package cas
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"unicode/utf8"
+
+	"github.com/go-dlm/dlm/driver"
+)
+
+// maxConcurrent bounds the requests of one renewal batch or cleanup.
+const maxConcurrent = 16
+
+// Acquire implements [driver.Backend].
+func (b *Backend) Acquire(ctx context.Context, req driver.Request) (driver.Lease, error) {
+	return b.acquire(ctx, req, func(s *step, req driver.Request) (driver.Lease, error) {
+		return s.rules.Acquire(req, b.life)
+	})
+}
+
+// Resize implements [driver.Resizer].
+func (b *Backend) Resize(ctx context.Context, req driver.Request, from int) (driver.Lease, error) {
+	return b.acquire(ctx, req, func(s *step, req driver.Request) (driver.Lease, error) {
+		return s.rules.Resize(req, from, b.life)
+	})
+}
+
+func (b *Backend) acquire(
+	ctx context.Context, req driver.Request, rule func(*step, driver.Request) (driver.Lease, error),
+) (driver.Lease, error) {
+	if !utf8.ValidString(req.Owner) {
+		return driver.Lease{}, b.name.Invalidf("owner %q is not UTF-8", req.Owner)
+	}
+	c := &call{owner: req.Owner, manager: req.Manager, enqueue: req.Enqueue}
+	req.Manager, req.Party = b.id, ""
+	c.apply = func(s *step) (r result) {
+		req, own := req, s.Find(req.Key, req.Owner)
+		if own == nil {
+			if r.err = s.admit(req); r.err != nil {
+				return r
+			}
+		}
+		req.Enqueue = req.Enqueue && s.needsRefresh(own, req)
+		r.lease, r.err = rule(s, req)
+		return r
+	}
+	r := b.do(ctx, req.Key, c)[0]
+	return r.lease, r.err
+}
+
+// Extend implements [driver.Backend]. It writes once for each key.
+func (b *Backend) Extend(ctx context.Context, batch []driver.Renewal) {
+	byKey := make(map[string][]*driver.Renewal)
+	for i := range batch {
+		byKey[batch[i].Lease.Key] = append(byKey[batch[i].Lease.Key], &batch[i])
+	}
+	forEach(slices.Collect(maps.Keys(byKey)), func(key string) {
+		var calls []*call
+		for _, renewal := range byKey[key] {
+			lease := renewal.Lease
+			calls = append(calls, &call{owner: lease.Owner, renewal: true, apply: func(s *step) result {
+				return result{err: s.rules.Extend(lease)}
+			}})
+		}
+		for i, r := range b.do(ctx, key, calls...) {
+			byKey[key][i].Lease.Age, byKey[key][i].Err = 0, r.err
+		}
+	})
+}
+
+// Release implements [driver.Backend].
+func (b *Backend) Release(ctx context.Context, lease driver.Lease) error {
+	return b.do(ctx, lease.Key, &call{owner: lease.Owner, apply: func(s *step) result {
+		return result{err: s.rules.Release(lease)}
+	}})[0].err
+}
+
+// Downgrade implements [driver.Downgrader].
+func (b *Backend) Downgrade(ctx context.Context, lease driver.Lease) error {
+	return b.do(ctx, lease.Key, &call{owner: lease.Owner, apply: func(s *step) result {
+		return result{err: s.rules.Downgrade(lease)}
+	}})[0].err
+}
+
+// ForceRelease implements [driver.Forcer]. A holder notices at its next renewal.
+func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) ([]driver.HolderInfo, error) {
+	r := b.do(ctx, key, &call{apply: func(s *step) result {
+		s.urgent = true
+		return result{removed: s.rules.ForceRelease(key, token)}
+	}})[0]
+	return r.removed, r.err
+}
+
+// forEach calls f for each item, up to maxConcurrent at a time.
+func forEach[T any](items []T, f func(T)) {
+	if len(items) == 1 {
+		f(items[0])
+		return
+	}
+	var running sync.WaitGroup
+	slots := make(chan struct{}, maxConcurrent)
+	for _, item := range items {
+		slots <- struct{}{}
+		running.Go(func() {
+			defer func() { <-slots }()
+			f(item)
+		})
+	}
+	running.Wait()
+}

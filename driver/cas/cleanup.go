@@ -1,0 +1,99 @@
+package cas
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/go-dlm/dlm/internal/backend/task"
+)
+
+const (
+	// idleTime is how long a backend keeps a free key that it does not use.
+	idleTime = 30 * time.Second
+	// sweepInterval is the time between two sweeps of a store, by any of its clients.
+	sweepInterval = 5 * time.Minute
+	sweepPage     = 500
+)
+
+// clean deletes idle records for as long as the backend knows any keys.
+func (b *Backend) clean() {
+	for more := true; more && task.Sleep(b.tasks.Context(), idleTime/2) == nil; {
+		ctx, cancel := context.WithTimeout(b.tasks.Context(), idleTime)
+		b.deleteRecords(ctx, b.forgetIdleKeys(idleTime))
+		cancel()
+		b.mu.Lock()
+		b.cleaning = len(b.keys) > 0
+		more = b.cleaning
+		b.mu.Unlock()
+	}
+}
+
+// forgetIdleKeys drops the keys that are free and have not been used for this long, and
+// returns their records. The others' views are needed to see their leases expire.
+func (b *Backend) forgetIdleKeys(idle time.Duration) (records []Record) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	now := b.now()
+	for name, k := range b.keys {
+		if k.writing || now-k.used < idle {
+			continue
+		}
+		if k.notify(); k.view != nil && !k.view.vacant(now) {
+			continue
+		}
+		delete(b.keys, name)
+		if k.view != nil && k.view.version != "" {
+			records = append(records, Record{Key: name, Version: k.view.version})
+		}
+	}
+	return records
+}
+
+// deleteRecords deletes those that are unchanged. It gives up at the first failure, and
+// leaves the rest to a sweep.
+func (b *Backend) deleteRecords(ctx context.Context, records []Record) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	remove := func(rec Record) (err error) {
+		defer b.name.Recover(&err)
+		return b.store.Delete(ctx, rec.Key, rec.Version)
+	}
+	forEach(records, func(rec Record) {
+		if ctx.Err() == nil {
+			if err := remove(rec); err != nil && !errors.Is(err, ErrConflict) {
+				cancel()
+			}
+		}
+	})
+}
+
+// sweep deletes the records that other processes have left behind. It judges them as of
+// the previous sweep, so that a step of the store's clock does not condemn them all.
+func (b *Backend) sweep(asOf time.Time) {
+	var err error // the next sweep starts over
+	defer b.name.Recover(&err)
+	ctx, cancel := context.WithTimeout(b.sweeps.Context(), sweepInterval)
+	defer cancel()
+	err = b.scan(ctx, "", "", sweepPage, func(page []Record) bool {
+		var abandoned []Record
+		for _, rec := range page {
+			if b.abandoned(rec, asOf) {
+				abandoned = append(abandoned, rec)
+			}
+		}
+		b.deleteRecords(ctx, abandoned)
+		return true
+	})
+}
+
+func (b *Backend) abandoned(rec Record, asOf time.Time) bool {
+	s, err := decodeState(b.name, rec)
+	if err != nil || rec.Written.After(asOf) {
+		return false
+	}
+	b.stamp(&s, rec.Written)
+	return s.allEnded(func(t timer, extra time.Duration) bool {
+		return !b.opts.IgnoreStoreClock && t.Due != 0 && time.Unix(0, t.Due).Add(extra+b.opts.ClockSkew).Before(asOf)
+	})
+}

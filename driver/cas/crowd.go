@@ -1,0 +1,124 @@
+package cas
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/lockrules"
+)
+
+// Waiters and holders write the same record, and only one of any concurrent writes
+// succeeds. The rules in this file bound the waiters' writes.
+const (
+	// frontClients is how many clients at the front of a queue watch its record, and have
+	// tickets of the usual life. Those of each further group of this size last once more.
+	frontClients = 16
+	// writesBeforePause is how many writes may pass an overdue renewal before waiters pause.
+	writesBeforePause = 8
+	longestPause      = time.Second
+)
+
+// paddedLife is how long a ticket at the front is stored for. What exceeds its life lets
+// a waiter skip a refresh, and makes a liveness window in all.
+func (b *Backend) paddedLife(life time.Duration) time.Duration {
+	if b.exactTickets {
+		return life
+	}
+	return life + life/3
+}
+
+// needsRefresh reports whether a request changes its owner's ticket, or the ticket would
+// lapse early without it.
+func (s *step) needsRefresh(own *lockrules.Record, req driver.Request) bool {
+	return own == nil || own.Status != lockrules.Waiting || own.Expires-s.now < s.b.life ||
+		own.TTL != req.TTL || own.Mode != req.Mode || own.Limit != req.Limit
+}
+
+// prolongTickets sets the life of this client's tickets by their place in the queue. Any
+// write refreshes them all, as of their last requests, whose times asked has.
+func (s *step) prolongTickets(asked map[string]time.Duration) {
+	ahead := make(map[string]bool)
+	for _, r := range s.Records(s.key) {
+		if r.Status != lockrules.Waiting {
+			continue
+		}
+		if r.Manager != s.b.id {
+			ahead[r.Manager] = true
+		} else if at, ok := asked[r.Owner]; ok {
+			if expires := at + s.b.paddedLife(r.Life)*time.Duration(1+len(ahead)/frontClients); expires > r.Expires {
+				s.setExpiry(s.Find(s.key, r.Owner), expires)
+			}
+		}
+	}
+}
+
+// shorten gives a ticket or a hand-over no more than the life of a ticket at the front.
+func (s *step) shorten(r *lockrules.Record) {
+	if end := s.now + s.b.paddedLife(r.Life); r.Expires > end {
+		s.setExpiry(r, end)
+	}
+}
+
+// callRoll shortens all tickets once a dead waiter has cost a hand-over. Any others then
+// lapse together, instead of costing a hand-over each.
+func (s *step) callRoll() {
+	for _, r := range s.Records(s.key) {
+		if r.Status == lockrules.Waiting {
+			s.shorten(s.Find(s.key, r.Owner))
+		}
+	}
+}
+
+// planPause starts a pause if many writes have passed another client's overdue renewal.
+// The holder then gets its write in, however slow its connection is beside the waiters'.
+// It may also be dead or never renew, so a tenth of its TTL lies between two pauses.
+func (s *step) planPause(next *state) {
+	for i := range next.Grants {
+		e := &next.Grants[i]
+		if e.Unconfirmed || e.Client == s.b.id || e.Left > e.TTL/10*6 {
+			continue
+		}
+		next.Passed = s.from.Passed + 1
+		if next.Passed >= writesBeforePause && (e.PauseUntil == 0 || e.Left <= e.PauseUntil-e.TTL/10) {
+			next.Passed, e.PauseUntil = 0, max(e.Left-min(e.TTL/4, e.Life/4, longestPause), 1)
+			return
+		}
+	}
+}
+
+// pause returns how long the step's write must wait.
+func (s *step) pause() (d time.Duration) {
+	if s.urgent {
+		return 0
+	}
+	for _, e := range s.from.Grants {
+		if e.PauseUntil > 0 {
+			d = max(d, e.deadline-e.PauseUntil-s.now)
+		}
+	}
+	return d
+}
+
+// admit refuses a new owner that would overfill the record, which could then not be renewed.
+func (s *step) admit(req driver.Request) error {
+	if !req.Enqueue && req.Mode == driver.Exclusive && req.Limit == 1 && len(s.Records(s.key)) > 0 {
+		return nil // it adds no entry
+	}
+	sizeOf := func(owner string) int { return entrySize + len(encode(&owner)) }
+	if s.size == 0 {
+		for owner := range s.entries {
+			if s.Find(s.key, owner) != nil {
+				s.size += sizeOf(owner)
+			}
+		}
+	}
+	size := s.size + sizeOf(req.Owner)
+	if size > s.b.opts.MaxRecordSize/4*3 {
+		n := s.Size()
+		return fmt.Errorf("%w: %s: key %q has %d holders and %d waiters, and a record of %d bytes has no room for more",
+			driver.ErrNotApplied, s.b.name, s.key, n.Grants, n.Tickets, s.b.opts.MaxRecordSize)
+	}
+	s.size = size
+	return nil
+}

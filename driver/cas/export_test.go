@@ -1,0 +1,4 @@
+package cas
+
+// UseExactTickets makes tickets lapse exactly as on the other stores.
+func (b *Backend) UseExactTickets() { b.exactTickets = true }

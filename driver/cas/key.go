@@ -1,0 +1,169 @@
+package cas
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
+	"github.com/go-dlm/dlm/internal/backend/task"
+)
+
+// key is what a backend knows of one key, and the calls that wait for it. One goroutine,
+// the writer, serves them for as long as there are any.
+type key struct {
+	b     *Backend
+	name  string
+	hurry chan struct{} // ends the writer's backoff
+
+	// Backend.mu guards these fields.
+	view          *view // nil until the first response
+	calls         []*call
+	writing       bool
+	attempt       *attempt // in progress, or nil
+	conflicts     int      // since a call was last served
+	used          time.Duration
+	waiters       map[string]waiter // by owner
+	stopFollowing context.CancelFunc
+
+	// Only the writer uses these fields.
+	doubt string // a version that a write with an unknown outcome may yet replace
+	spare reservation
+}
+
+// call is one step of the contract. It may be applied several times.
+type call struct {
+	owner, manager   string
+	enqueue, renewal bool
+	apply            func(*step) result
+
+	ctx  context.Context
+	done chan result // capacity 1
+}
+
+type result struct {
+	lease   driver.Lease
+	removed []driver.HolderInfo
+	err     error
+}
+
+// do runs calls for one key, and returns their results.
+func (b *Backend) do(ctx context.Context, name string, calls ...*call) []result {
+	k, err := b.submit(ctx, name, calls)
+	results := make([]result, len(calls))
+	for i, c := range calls {
+		if err == nil {
+			select {
+			case results[i] = <-c.done:
+				continue
+			case <-ctx.Done():
+				err = k.abandon(calls, ctx.Err())
+			case <-b.tasks.Context().Done():
+				err = driver.ErrClosed
+			}
+		}
+		results[i].err = err
+	}
+	return results
+}
+
+func (b *Backend) check(ctx context.Context) error {
+	if b.tasks.Stopped() {
+		return driver.ErrClosed
+	}
+	return storeerr.NotApplied(ctx.Err())
+}
+
+func (b *Backend) submit(ctx context.Context, name string, calls []*call) (*key, error) {
+	if err := b.check(ctx); err != nil {
+		return nil, err
+	}
+	if name == FloorKey {
+		return nil, b.name.Invalidf("key is empty")
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	k := b.keys[name]
+	if k == nil {
+		k = &key{b: b, name: name, hurry: make(chan struct{}, 1)}
+		b.keys[name] = k
+		b.cleaning = b.cleaning || b.tasks.Go(b.clean)
+	}
+	for _, c := range calls {
+		c.ctx, c.done = ctx, make(chan result, 1)
+		k.calls = append(k.calls, c)
+		if k.writing && k.view != nil && k.view.hasGrant(c.owner) {
+			task.Signal(k.hurry)
+		}
+	}
+	k.writing = k.writing || b.tasks.Go(k.serve)
+	return k, nil
+}
+
+// abandon removes calls whose context has ended with err, and returns their error.
+func (k *key) abandon(calls []*call, err error) error {
+	k.b.mu.Lock()
+	defer k.b.mu.Unlock()
+	k.remove(calls)
+	// A renewal that timed out must not find the same request in its way when it is repeated.
+	if a := k.attempt; a != nil && (calls[0].renewal || !slices.ContainsFunc(a.calls, k.isPending)) {
+		a.cancel(err)
+	}
+	if k.conflicts > 1 {
+		return fmt.Errorf("%s: other clients changed key %q first, %d times: %w", k.b.name, k.name, k.conflicts, err)
+	}
+	return err
+}
+
+// isPending reports whether a call's caller still waits. The mutex is held.
+func (k *key) isPending(c *call) bool { return slices.Contains(k.calls, c) }
+
+// remove takes calls off the list. The mutex is held.
+func (k *key) remove(calls []*call) {
+	k.calls = slices.DeleteFunc(k.calls, func(c *call) bool { return slices.Contains(calls, c) })
+}
+
+// finish passes the results of an attempt, or else its error, to its callers.
+func (k *key) finish(a *attempt, err error) {
+	k.b.mu.Lock()
+	defer k.b.mu.Unlock()
+	k.remove(a.calls)
+	k.conflicts = 0
+	for i, c := range a.calls {
+		if err != nil {
+			c.done <- result{err: a.errorFor(c, err)}
+			continue
+		}
+		if r := a.results[i]; c.enqueue && errors.Is(r.err, driver.ErrHeld) {
+			k.addWaiter(c, a.at)
+		}
+	}
+	if err == nil {
+		k.notify()
+		for i, c := range a.calls {
+			c.done <- a.results[i]
+		}
+	}
+}
+
+// install makes v the key's view, unless a later one arrived during its request.
+func (k *key) install(v *view) {
+	k.b.mu.Lock()
+	defer k.b.mu.Unlock()
+	if k.view == nil || k.view.seen < v.asked || !k.view.newerThan(v) {
+		k.view = v
+	}
+}
+
+// cachedView returns the last view of a key, or nil.
+func (b *Backend) cachedView(name string) *view {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if k := b.keys[name]; k != nil {
+		return k.view
+	}
+	return nil
+}

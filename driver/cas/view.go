@@ -1,0 +1,89 @@
+package cas
+
+import (
+	"context"
+	"slices"
+	"time"
+)
+
+// view is one version of a record, with its timers on this backend's clock. It does not
+// change. A missing record has an empty version.
+type view struct {
+	state
+	version string
+	// The version was the latest at some time between asked and seen.
+	asked, seen time.Duration
+}
+
+// read returns the latest view of a key. previous is an earlier one, or nil.
+func (b *Backend) read(ctx context.Context, key string, previous *view) (*view, error) {
+	asked := b.now()
+	rec, err := b.store.Get(ctx, key)
+	if err != nil {
+		return nil, err
+	}
+	rec.Key = key
+	return b.newView(rec, asked, previous)
+}
+
+// newView interprets a record that has just arrived. No deadline is earlier than the one
+// that the timer's first writer set.
+func (b *Backend) newView(rec Record, asked time.Duration, previous *view) (_ *view, err error) {
+	v := &view{version: rec.Version, asked: asked, seen: b.now()}
+	if rec.Version == "" {
+		return v, nil
+	}
+	if previous != nil && previous.version == rec.Version {
+		v.state = previous.state
+		return v, nil
+	}
+	if v.state, err = decodeState(b.name, rec); err != nil {
+		return nil, err
+	}
+	b.stamp(&v.state, rec.Written)
+	known := make(map[string]time.Duration)
+	if previous != nil {
+		for _, t := range previous.timers() {
+			known[t.Serial] = t.deadline
+		}
+	}
+	for _, t := range v.timers() {
+		t.deadline = v.seen + t.Left
+		if deadline, ok := known[t.Serial]; ok {
+			t.deadline = min(t.deadline, deadline)
+		} else if t.Due != 0 && !rec.Now.IsZero() && !b.opts.IgnoreStoreClock {
+			byStore := v.seen + time.Unix(0, t.Due).Sub(rec.Now) + b.opts.ClockSkew
+			if previous != nil { // the timer started since then, whatever the store's clock says
+				byStore = max(byStore, previous.asked+t.Left)
+			}
+			t.deadline = min(t.deadline, byStore)
+		}
+	}
+	return v, nil
+}
+
+// stamp sets the ends of the timers by the store's clock, given its time of the write.
+func (b *Backend) stamp(s *state, written time.Time) {
+	if written.IsZero() {
+		return
+	}
+	for _, t := range s.timers() {
+		if due := written.Add(b.opts.ClockResolution + t.Left).UnixNano(); t.Due == 0 && t.Serial != "" {
+			t.Due = due
+		}
+	}
+}
+
+// newerThan reports whether v is a later version of the same record.
+func (v *view) newerThan(other *view) bool {
+	return v.Incarnation == other.Incarnation && v.Sequence > other.Sequence
+}
+
+// vacant reports whether all grants and tickets have ended.
+func (v *view) vacant(now time.Duration) bool {
+	return v.allEnded(func(t timer, extra time.Duration) bool { return t.deadline+extra <= now })
+}
+
+func (v *view) hasGrant(owner string) bool {
+	return slices.ContainsFunc(v.Grants, func(e entry) bool { return e.Owner == owner })
+}

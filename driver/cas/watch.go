@@ -1,0 +1,143 @@
+package cas
+
+import (
+	"context"
+	"time"
+
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/events"
+	"github.com/go-dlm/dlm/internal/backend/task"
+)
+
+// waiter is an owner that has a ticket through this backend.
+type waiter struct {
+	manager string
+	asked   time.Duration // when it last called Acquire
+}
+
+// Listen implements [driver.Notifier]. It sends no request: each key is followed while it
+// has waiters. They get EventWake, because a skipped refresh gives no start for a lease.
+func (b *Backend) Listen(ctx context.Context, manager string, handle func(driver.Event)) error {
+	return b.hub.Listen(ctx, manager, handle)
+}
+
+// addWaiter notes the ticket of a call. The mutex is held.
+func (k *key) addWaiter(c *call, asked time.Duration) {
+	if k.waiters == nil {
+		k.waiters = make(map[string]waiter)
+	}
+	k.waiters[c.owner] = waiter{c.manager, asked}
+}
+
+// notify wakes the waiters that the view has handed the key to, and forgets those without
+// a ticket. It follows the key for as long as any manager listens. The mutex is held.
+func (k *key) notify() {
+	follow := false
+	if len(k.waiters) > 0 {
+		for _, e := range k.view.Grants {
+			if w, ok := k.waiters[e.Owner]; ok && e.Unconfirmed {
+				k.b.hub.Send(w.manager, events.Wake(k.name, e.Owner))
+				task.Signal(k.hurry)
+			}
+		}
+		now, waiting := k.b.now(), make(map[string]waiter, len(k.waiters))
+		for _, e := range k.view.Tickets {
+			if w, ok := k.waiters[e.Owner]; ok && now < e.deadline+e.Life {
+				waiting[e.Owner], follow = w, follow || k.b.hub.Listening(w.manager)
+			}
+		}
+		k.waiters = waiting
+	}
+	switch {
+	case follow && k.stopFollowing == nil:
+		ctx, cancel := context.WithCancel(k.b.tasks.Context())
+		k.stopFollowing = cancel
+		k.b.tasks.Go(func() { k.follow(ctx) })
+	case !follow && k.stopFollowing != nil:
+		k.stopFollowing()
+		k.stopFollowing = nil
+	}
+}
+
+// follow keeps the view current. Clients at the front of the queue watch the record if
+// they can. The others poll, the less often the further back they are.
+func (k *key) follow(ctx context.Context) {
+	watcher, canWatch := k.b.store.(Watcher)
+	for failures := 0; ctx.Err() == nil; {
+		ahead, age := k.place()
+		started, pause := k.b.now(), k.b.opts.PollInterval
+		if canWatch && ahead < frontClients {
+			_ = k.watch(ctx, watcher) // waiters see the store's errors in their own calls
+			if failures++; k.b.now()-started > k.b.life {
+				failures = 0
+			}
+			pause = task.Backoff(failures)
+			_ = k.poll(ctx)
+		} else if age >= pause*time.Duration(ahead+1) {
+			if failures++; k.poll(ctx) == nil {
+				failures = 0
+			} else {
+				pause = task.Backoff(failures)
+			}
+		}
+		_ = task.Sleep(ctx, pause) // the loop ends with ctx
+	}
+}
+
+// place returns how many clients have a ticket before our first, and the age of the view.
+func (k *key) place() (ahead int, age time.Duration) {
+	v, now := k.b.cachedView(k.name), k.b.now()
+	if v == nil {
+		return 0, 0
+	}
+	clients := make(map[string]bool)
+	for _, e := range v.Tickets {
+		if e.Client == k.b.id {
+			break
+		}
+		if e.deadline > now {
+			clients[e.Client] = true
+		}
+	}
+	return len(clients), now - v.seen
+}
+
+func (k *key) watch(ctx context.Context, watcher Watcher) (err error) {
+	defer k.b.name.Recover(&err)
+	return watcher.Watch(ctx, k.name, func(rec Record) {
+		rec.Now = time.Time{} // that of the request's response is long past
+		if v, err := k.b.newView(rec, k.b.now(), k.b.cachedView(k.name)); err == nil {
+			k.observe(v)
+		}
+	})
+}
+
+func (k *key) poll(ctx context.Context) (err error) {
+	defer k.b.name.Recover(&err)
+	ctx, cancel := context.WithTimeout(ctx, max(k.b.life/3, time.Second))
+	defer cancel()
+	v, err := k.b.read(ctx, k.name, k.b.cachedView(k.name))
+	if err == nil {
+		k.observe(v)
+	}
+	return err
+}
+
+// observe takes a view that may be older than the writer's.
+func (k *key) observe(v *view) {
+	k.b.mu.Lock()
+	defer k.b.mu.Unlock()
+	switch {
+	case v.Incarnation != k.view.Incarnation: // the tickets are gone with the record
+		for owner, w := range k.waiters {
+			k.b.hub.Send(w.manager, events.Wake(k.name, owner))
+		}
+	case v.newerThan(k.view):
+		k.view = v
+		k.notify()
+	case v.version == k.view.version:
+		same := *k.view
+		same.asked, same.seen = max(same.asked, v.asked), max(same.seen, v.seen)
+		k.view = &same
+	}
+}
