@@ -66,7 +66,7 @@ func newBackend(nodes *selector, info *dlmv1.InfoResponse) *Backend {
 		acquiring: make(map[string][]*call),
 	}
 	b.props.Name = "remote"
-	b.batcher = flow.NewBatcher(maxBatch, maxBatchesInFlight, func(take func() []*call) { b.send(take()) })
+	b.batcher = flow.NewBatcher(maxBatch, maxBatchesInFlight, func(take func() []*call) { b.send(b.batcher, take()) })
 	b.batcher.SerializeFrom(largeBatch)
 	b.renewals = flow.NewBatcher(math.MaxInt, 1, func(take func() []*call) { b.sendRenewals(take()) })
 	return b
@@ -106,7 +106,7 @@ func (b *Backend) callCluster(ctx context.Context, n *node, f func(dlmv1connect.
 func (b *Backend) Close() error {
 	b.nodes.close()
 	for _, queue := range []*flow.Batcher[*call]{b.batcher, b.renewals} {
-		b.finish(queue.Close(), driver.ErrClosed)
+		b.finish(queue, queue.Close(), driver.ErrClosed)
 		queue.Wait()
 	}
 	return nil

@@ -65,7 +65,7 @@ func (b *Backend) submit(ctx context.Context, steps []*dlmv1.Step, owners []stri
 	}
 	b.mu.Unlock()
 	if !b.dispatch(c) {
-		b.finish([]*call{c}, driver.ErrClosed)
+		b.finish(b.batcher, []*call{c}, driver.ErrClosed)
 	}
 	select {
 	case <-c.reply.Ready():
@@ -81,7 +81,8 @@ func (b *Backend) submit(ctx context.Context, steps []*dlmv1.Step, owners []stri
 // dispatch starts a call, unless the backend is closed.
 func (b *Backend) dispatch(c *call) bool {
 	end := func() {}
-	if queue, owner := b.queueFor(c.steps[0]); owner != "" {
+	queue, owner := b.queueFor(c.steps[0])
+	if owner != "" {
 		var err error
 		if end, err = queue.Enter(owner, c); end == nil {
 			return err == nil
@@ -89,7 +90,7 @@ func (b *Backend) dispatch(c *call) bool {
 	}
 	return b.nodes.tasks.Go(func() {
 		defer end()
-		b.send([]*call{c})
+		b.send(queue, []*call{c})
 	})
 }
 
@@ -115,15 +116,15 @@ func (b *Backend) sendRenewals(calls []*call) {
 			steps += len(calls[n].steps)
 		}
 		request := calls[:n]
-		requests.Go(func() { b.send(request) })
+		requests.Go(func() { b.send(b.renewals, request) })
 		calls = calls[n:]
 	}
 }
 
 // send makes one request of the calls whose callers still wait.
-func (b *Backend) send(calls []*call) {
+func (b *Backend) send(queue *flow.Batcher[*call], calls []*call) {
 	n, err := b.nodes.get(b.nodes.tasks.Context())
-	defer func() { b.finish(calls, err) }()
+	defer func() { b.finish(queue, calls, err) }()
 	var sent []*call
 	var steps []*dlmv1.Step
 	for _, c := range calls {
@@ -170,12 +171,13 @@ func (b *Backend) roundTrip(n *node, steps []*dlmv1.Step) ([]*dlmv1.StepResult, 
 	return res.Results, nil
 }
 
-func (b *Backend) finish(calls []*call, err error) {
+// finish wakes the callers, and meanwhile holds the queue that their next calls will enter.
+func (b *Backend) finish(queue *flow.Batcher[*call], calls []*call, err error) {
 	b.forget(calls)
 	for _, c := range calls {
 		c.err = err
 	}
-	batch.Deliver(b.batcher, calls, func(c *call) batch.Reply { return c.reply })
+	batch.Deliver(queue, calls, func(c *call) batch.Reply { return c.reply })
 }
 
 // forget lets releases for the calls' owners proceed.

@@ -13,6 +13,7 @@ import (
 	"github.com/go-dlm/dlm/api/dlm/v1/dlmv1connect"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/apiconv"
+	"github.com/go-dlm/dlm/internal/backend/batch"
 	"github.com/go-dlm/dlm/internal/daemon/daemontest"
 )
 
@@ -88,6 +89,39 @@ func TestRetriedRenewalsShareRequestsOnRaft(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The callers of a request resume one after the other. If the next renewal of the first
+// were sent alone, the others would queue behind it.
+func TestDeliveryOfRenewalsHoldsOnlyRenewals(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		b, fake := openOnRenewingNode(t, "id")
+		var callers sync.WaitGroup
+		var calls []*call
+		for i := range 3 {
+			renewal := &dlmv1.Step{Op: &dlmv1.Step_Extend{Extend: apiconv.EncodeLease(renewalsOf(i, 1)[0].Lease)}}
+			calls = append(calls, &call{steps: []*dlmv1.Step{renewal}, reply: batch.NewReply()})
+		}
+		callers.Go(func() { b.sendRenewals(calls) })
+		<-calls[0].reply.Ready()
+		if end, _ := b.batcher.Enter("acquirer", nil); end == nil {
+			t.Error("an acquisition was queued")
+			b.batcher.Withdraw(nil)
+		} else {
+			end()
+		}
+		start := time.Now()
+		for i, c := range calls {
+			callers.Go(func() { b.Extend(t.Context(), renewalsOf(i, 1)) })
+			synctest.Wait()
+			c.reply.Leave()
+		}
+		callers.Wait()
+		if want := []int{3, 3}; !slices.Equal(fake.sizes, want) || time.Since(start) != time.Second {
+			t.Errorf("requests of %v steps took %v, want %v and 1s", fake.sizes, time.Since(start), want)
+		}
+	})
 }
 
 func TestCloseEndsQueuedRenewals(t *testing.T) {
