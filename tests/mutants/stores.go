@@ -97,6 +97,13 @@ var storeMutants = []mutant{
 		pkg:  "./backends/redislock/internal/quorum", test: "^TestSecondVoteFails$",
 	},
 	{
+		name: "quorum/one-node-moves-a-waiter-back",
+		file: "backends/redislock/internal/quorum/acquire_vote.go",
+		old:  "v.wait(ctx, v.positionDecided)",
+		new:  "",
+		pkg:  "./backends/redislock/internal/quorum", test: "^TestTicketOfWaiter$",
+	},
+	{
 		name: "quorum/forgetful-node-votes",
 		file: "backends/redislock/internal/quorum/lua/acquire.lua",
 		old:  "if wait > 0 then",

@@ -756,6 +756,46 @@ func TestQuorumQueueOrder(t *testing.T) {
 	}
 }
 
+// One node lacks the first waiter's ticket when it polls, and responds before a node that has it.
+func TestQuorumWaiterKeepsItsPlace(t *testing.T) {
+	t.Parallel()
+	for name, fault := range map[string]func(*servers.Proxy){"slow": (*servers.Proxy).Blackhole, "unreachable": (*servers.Proxy).Refuse} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			q := startNodes(t, 3, nil)
+			other := q.beside()
+			patient := func(o *redislock.QuorumOptions) { o.LivenessWindow = time.Minute }
+			b, faulty := q.connected(patient), other.connected(patient)
+			enqueue := func(b *redislock.Quorum, owner string) (driver.Lease, error) {
+				req := request("k", owner, time.Hour)
+				req.Enqueue = true
+				return b.Acquire(t.Context(), req)
+			}
+			wantRefused := func(b *redislock.Quorum, owner string) {
+				t.Helper()
+				if _, err := enqueue(b, owner); !errors.Is(err, driver.ErrHeld) {
+					t.Fatalf("%s: %v, want a refusal", owner, err)
+				}
+			}
+			held := mustAcquire(t, b, request("k", "holder", time.Hour))
+			q.awaitGrants("k")
+			fault(other.proxies[2])
+			defer other.proxies[2].Resume()
+			wantRefused(faulty, "first")
+			wantRefused(b, "second")
+			eventually(t, "the nodes have the tickets", func() bool { return q.waiting("k") == 5 })
+			q.proxies[1].Delay(servers.Down, 100*time.Millisecond)
+			wantRefused(b, "first")
+			must(t, b.Release(t.Context(), held))
+			wantRefused(b, "second")
+			eventually(t, "the first waiter is granted", func() bool {
+				_, err := enqueue(b, "first")
+				return err == nil
+			})
+		})
+	}
+}
+
 // forcedOnly is an observer that passes on what was removed by force.
 type forcedOnly chan dlm.Event
 

@@ -25,12 +25,14 @@ type ballot struct {
 	remaining time.Duration
 	position  int
 	ticket    int64 // the owner's ticket number, or 0; a grant has consumed it
+	queued    bool  // the owner had that ticket before this vote
 }
 
 func readBallot(r *server.Reply, clock *nodeClock) (ballot, error) {
 	status := r.Int()
 	clock.observe(r.Int())
 	b := ballot{status: status, token: r.Int(), holder: r.Text(), remaining: r.Duration(), position: int(r.Int()), ticket: r.Int()}
+	b.queued = r.Int() == 1
 	return b, r.Err()
 }
 
@@ -78,12 +80,29 @@ func (t *tally) winningToken() int64 {
 	return token
 }
 
-// largestTicket is behind the tickets of all earlier waiters, because majorities overlap.
-func (t *tally) largestTicket() (ticket int64) {
+// commonTicket returns the ticket number that a majority has, or else the largest. Either
+// is behind the tickets of all earlier waiters, because majorities overlap.
+func (t *tally) commonTicket() (largest int64) {
 	for _, b := range t.values {
-		ticket = max(ticket, b.ticket)
+		if b.ticket != 0 && t.withTicket(b.ticket) >= t.majority {
+			return b.ticket
+		}
+		largest = max(largest, b.ticket)
 	}
-	return ticket
+	return largest
+}
+
+func (t *tally) withTicket(ticket int64) int {
+	return t.count(func(b ballot) bool { return b.ticket == ticket })
+}
+
+// positionDecided reports whether no further ballot can confirm an earlier position of
+// the waiter. A node that has missed its ticket creates one at the end of the queue.
+func (t *tally) positionDecided() bool {
+	common := t.commonTicket()
+	return !slices.ContainsFunc(t.values, func(b ballot) bool {
+		return b.queued && b.ticket < common && t.withTicket(b.ticket)+t.pending >= t.majority
+	})
 }
 
 // support counts the nodes that name the same holder as b.

@@ -57,7 +57,7 @@ func votesOnce(status int64, delay time.Duration) *fakeNode {
 			return nil, errDial
 		}
 		time.Sleep(delay)
-		return []any{status, "1", "7", "", "0", "1", "5"}, nil
+		return []any{status, "1", "7", "", "0", "1", "5", "0"}, nil
 	}}
 }
 
@@ -147,4 +147,43 @@ func TestCancellationIsNoTimeout(t *testing.T) {
 			t.Errorf("%v, want only a cancellation with an unknown outcome", err)
 		}
 	})
+}
+
+// Two nodes respond at once, and the third after the delay.
+func TestTicketOfWaiter(t *testing.T) {
+	const hung, nodeTimeout = 15 * time.Second, 10 * time.Second
+	type ticket struct{ number, queued int64 }
+	for name, tt := range map[string]struct {
+		tickets     [3]ticket
+		delay, wait time.Duration
+		want        int64
+	}{
+		"new":                     {[3]ticket{{5, 0}, {9, 0}, {5, 0}}, time.Second, 0, 9},
+		"agreed":                  {[3]ticket{{5, 1}, {5, 1}, {9, 0}}, time.Second, 0, 5},
+		"missed by a node":        {[3]ticket{{5, 1}, {9, 0}, {5, 1}}, time.Second, time.Second, 5},
+		"late on a node":          {[3]ticket{{5, 1}, {9, 1}, {5, 1}}, time.Second, time.Second, 5},
+		"left over on a node":     {[3]ticket{{5, 1}, {9, 0}, {9, 0}}, time.Second, time.Second, 9},
+		"missed, and a node hung": {[3]ticket{{5, 1}, {9, 0}, {5, 1}}, hung, nodeTimeout, 9},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var nodes []*fakeNode
+			for i, delay := range []time.Duration{0, 0, tt.delay} {
+				nodes = append(nodes, &fakeNode{vote: func() ([]any, error) {
+					time.Sleep(delay)
+					return []any{int64(refused), "1", "7", "holder", "1", "1", tt.tickets[i].number, tt.tickets[i].queued}, nil
+				}})
+			}
+			b, start := fakeQuorum(t, nodes...), time.Now()
+			if _, err := b.Acquire(t.Context(), request); !errors.Is(err, driver.ErrHeld) || time.Since(start) != tt.wait {
+				t.Errorf("%s: %v after %v, want a refusal after %v", name, err, time.Since(start), tt.wait)
+			}
+			time.Sleep(hung)
+			b.Close()
+			for i, n := range nodes {
+				if moved := n.others.Load() > 0; moved != (tt.tickets[i].number != tt.want) {
+					t.Errorf("%s: node %d has ticket %d, moved: %v; want ticket %d", name, i, tt.tickets[i].number, moved, tt.want)
+				}
+			}
+		})
+	}
 }

@@ -109,9 +109,13 @@ func (v *vote) commit(ctx context.Context, token int64) bool {
 }
 
 // rollBack removes the grants of a lost vote, and gives a waiter the same ticket number
-// on all nodes. It waits only for the nodes that have responded to the vote.
+// on all nodes. It waits only for the nodes that have responded to the vote, unless those
+// disagree on the waiter's position.
 func (v *vote) rollBack(ctx context.Context) {
-	common, agreed := cmp.Or(v.largestTicket(), v.proposal), v.hasMajority()
+	if v.req.Enqueue {
+		v.wait(ctx, v.positionDecided)
+	}
+	common, agreed := cmp.Or(v.commonTicket(), v.proposal), v.hasMajority()
 	r := v.followUp(ctx, func(ctx context.Context, n *node, b ballot) bool {
 		ticket := common
 		switch {
