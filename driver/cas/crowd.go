@@ -76,7 +76,7 @@ func (s *step) callRoll() {
 func (s *step) planPause(next *state) {
 	for i := range next.Grants {
 		e := &next.Grants[i]
-		if e.Unconfirmed || e.Client == s.b.id || e.Left > e.TTL/10*6 {
+		if e.Unconfirmed || e.Client == s.b.id || e.Left-e.Late > e.TTL/10*6 {
 			continue
 		}
 		next.Passed = s.from.Passed + 1

@@ -66,12 +66,15 @@ type entry struct {
 	timer
 	// Unconfirmed marks a hand-over.
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
+	// Late is how long the call that started the timer had run by then. The holder counts
+	// from its start.
+	Late time.Duration `json:"late,omitempty"`
 	// PauseUntil makes waiters pause for as long as the grant has more than this time left.
 	PauseUntil time.Duration `json:"pause,omitempty"`
 }
 
 // entrySize bounds the encoding of an entry, without its owner.
-const entrySize = 260
+const entrySize = 280
 
 // floor is the record [FloorKey].
 type floor struct {

@@ -41,6 +41,7 @@ type call struct {
 	apply            func(*step) result
 
 	ctx  context.Context
+	made time.Duration
 	done chan result // capacity 1
 }
 
@@ -93,7 +94,7 @@ func (b *Backend) submit(ctx context.Context, name string, calls []*call) (*key,
 		b.cleaning = b.cleaning || b.tasks.Go(b.clean)
 	}
 	for _, c := range calls {
-		c.ctx, c.done = ctx, make(chan result, 1)
+		c.ctx, c.made, c.done = ctx, b.now(), make(chan result, 1)
 		k.calls = append(k.calls, c)
 		if k.writing && k.view != nil && k.view.hasGrant(c.owner) {
 			task.Signal(k.hurry)

@@ -26,9 +26,10 @@ type step struct {
 	block   block
 	// firstToken is the table's last token before any call.
 	firstToken int64
-	size       int  // see admit
-	changed    bool // the record must be written
-	urgent     bool // a holder waits for the write
+	called     time.Duration // when the current call was made
+	size       int           // see admit
+	changed    bool          // the record must be written
+	urgent     bool          // a holder waits for the write
 }
 
 // newStep starts a step. If spare is for this record, it replaces the record's block.
@@ -75,7 +76,9 @@ func (s *step) load(e entry, status lockrules.Status) {
 	s.entries[e.Owner] = e
 }
 
-func (s *step) restart(owner string) { s.entries[owner], s.changed = entry{}, true }
+func (s *step) restart(owner string) {
+	s.entries[owner], s.changed = entry{Late: s.now - s.called}, true
+}
 
 // Insert implements [lockrules.Table].
 func (s *step) Insert(r *lockrules.Record) {

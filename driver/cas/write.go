@@ -165,7 +165,7 @@ func (k *key) apply(a *attempt, v *view) *step {
 	s := k.b.newStep(k.name, v, k.spare)
 	a.at, a.results = s.now, make([]result, len(a.calls))
 	for i, c := range a.calls {
-		s.urgent = s.urgent || v.hasGrant(c.owner)
+		s.called, s.urgent = c.made, s.urgent || v.hasGrant(c.owner)
 		if a.results[i] = c.apply(s); c.enqueue {
 			a.asked[c.owner] = s.now
 		}

@@ -1,0 +1,129 @@
+package cas_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/driver/cas"
+)
+
+func TestWithdrawalVoidsDelayedWrite(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer()
+		c := &conn{server: s}
+		b := open(t, c, cas.Options{})
+		cycle(t, b)
+		var delayed func() (cas.Record, error)
+		c.onPut = func(_ cas.Write, send func() (cas.Record, error)) (cas.Record, error) {
+			c.onPut, delayed = nil, send
+			return cas.Record{}, errors.New("connection reset")
+		}
+		if _, err := b.Acquire(t.Context(), request("k", "a", time.Minute)); err == nil || errors.Is(err, driver.ErrNotApplied) {
+			t.Fatalf("Acquire: %v", err)
+		}
+		release(t, b, driver.Lease{Key: "k", Owner: "a"})
+		if _, err := delayed(); !errors.Is(err, cas.ErrConflict) {
+			t.Errorf("the delayed write: %v", err)
+		}
+	})
+}
+
+func TestRepeatedWriteIsNoConflict(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		b := open(t, &conn{server: newServer(), onPut: func(w cas.Write, send func() (cas.Record, error)) (cas.Record, error) {
+			if w.Key != cas.FloorKey {
+				_, _ = send()
+			}
+			return send()
+		}}, cas.Options{})
+		cycle(t, b)
+		acquire(t, b, "k", "a", time.Minute)
+		if removed, err := b.ForceRelease(t.Context(), "k", 0); err != nil || len(removed) != 1 {
+			t.Errorf("ForceRelease: %v, %v", removed, err)
+		}
+	})
+}
+
+// hanging makes one request hang.
+type hanging struct {
+	*conn
+	hang chan struct{} // has a value until then
+	key  string
+}
+
+func (h hanging) Get(ctx context.Context, key string) (cas.Record, error) {
+	if key == h.key {
+		select {
+		case <-h.hang:
+			<-ctx.Done()
+		default:
+		}
+	}
+	return h.conn.Get(ctx, key)
+}
+
+func TestRenewalGetsPastHangingRequest(t *testing.T) {
+	t.Parallel()
+	for _, key := range []string{"k", cas.FloorKey} {
+		t.Run("key "+key, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				store := hanging{&conn{server: newServer()}, make(chan struct{}, 1), key}
+				b := open(t, store, cas.Options{})
+				req := driver.Request{Key: "k", Owner: "a", TTL: time.Hour, Limit: 2}
+				lease, err := b.Acquire(t.Context(), req)
+				if err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(time.Minute) // the next grant needs a block
+				store.hang <- struct{}{}
+				other := make(chan error)
+				go func() {
+					req.Owner = "b"
+					_, err := b.Acquire(t.Context(), req)
+					other <- err
+				}()
+				synctest.Wait()
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				defer cancel()
+				if err := extend(ctx, b, lease); !errors.Is(err, context.DeadlineExceeded) {
+					t.Fatalf("the first renewal: %v", err)
+				}
+				if err := extend(t.Context(), b, lease); err != nil {
+					t.Errorf("the second renewal: %v", err)
+				}
+				if err := <-other; !errors.Is(err, context.DeadlineExceeded) {
+					t.Errorf("the hanging call: %v", err)
+				}
+			})
+		})
+	}
+}
+
+func TestInvalidInput(t *testing.T) {
+	t.Parallel()
+	store := &conn{server: newServer()}
+	for _, opts := range []cas.Options{
+		{},
+		{Name: "x", LivenessWindow: 1},
+		{Name: "x", PollInterval: -1},
+		{Name: "x", MaxRecordSize: 100},
+		{Name: "x", ClockResolution: -1},
+		{Name: "x", ClockSkew: -1},
+	} {
+		if _, err := cas.New(store, opts); !errors.Is(err, driver.ErrInvalid) {
+			t.Errorf("%+v: %v", opts, err)
+		}
+	}
+	b := open(t, store, cas.Options{})
+	for _, req := range []driver.Request{request(cas.FloorKey, "a", time.Second), request("k", "\xff", time.Second)} {
+		if _, err := b.Acquire(t.Context(), req); !errors.Is(err, driver.ErrInvalid) {
+			t.Errorf("%+v: %v", req, err)
+		}
+	}
+}

@@ -1,0 +1,61 @@
+package main
+
+// casMutants are bugs in the engine for stores with a conditional write.
+var casMutants = []mutant{
+	{
+		name: "cas/tokens-leave-their-block",
+		file: "driver/cas/step.go",
+		old:  "s.LastToken > s.block.Last || s.block.deadline <= s.now",
+		new:  "s.block.deadline <= s.now",
+		pkg:  "./driver/cas", test: "^TestTokensStayWithinTheirBlocks$",
+	},
+	{
+		name: "cas/block-outlives-its-record",
+		file: "driver/cas/step.go",
+		old:  "spare.incarnation == v.Incarnation && spare.first > v.LastToken",
+		new:  "spare.first > v.LastToken",
+		pkg:  "./driver/cas", test: "^TestTokensRiseAfter(Damage|DelayedCreation)$",
+	},
+	{
+		name: "cas/renewal-keeps-its-serial",
+		file: "driver/cas/step.go",
+		old:  "		s.restart(lease.Owner)",
+		new:  "		s.changed = true",
+		pkg:  "./driver/cas", test: "^TestClientsWithDifferentDeadlines$",
+	},
+	{
+		name: "cas/clock-resolution-ignored",
+		file: "driver/cas/view.go",
+		old:  "written.Add(b.opts.ClockResolution + t.Left)",
+		new:  "written.Add(t.Left)",
+		pkg:  "./driver/cas", test: "^TestNewProcessSeesExpiry$",
+	},
+	{
+		name: "cas/waiter-trusts-clock-step",
+		file: "driver/cas/view.go",
+		old:  "byStore = max(byStore, previous.asked+t.Left)",
+		new:  "_ = previous.asked",
+		pkg:  "./driver/cas", test: "^TestStepOfTheStoreClockEndsNoLeaseEarly$",
+	},
+	{
+		name: "cas/delayed-write-survives-withdrawal",
+		file: "driver/cas/write.go",
+		old:  "k.doubt = from.version",
+		new:  `k.doubt = ""`,
+		pkg:  "./driver/cas", test: "^TestWithdrawalVoidsDelayedWrite$",
+	},
+	{
+		name: "cas/waiters-never-pause",
+		file: "driver/cas/crowd.go",
+		old:  "if e.PauseUntil > 0 {",
+		new:  "if e.PauseUntil < 0 {",
+		pkg:  "./driver/cas", test: "^TestDistantHolderOutlastsBusyWaiter$",
+	},
+	{
+		name: "cas/sweep-trusts-clock-step",
+		file: "driver/cas/tokens.go",
+		old:  "b.sweep(time.UnixMicro(lastSweep))",
+		new:  "b.sweep(time.UnixMicro(now))",
+		pkg:  "./driver/cas", test: "^TestStepOfTheStoreClockSweepsNoLock$",
+	},
+}
