@@ -170,7 +170,7 @@ type Properties struct {
 	// lapses three quarters of a window after the waiter's last Acquire, and so does an
 	// unconfirmed hand-over. Package dlm repeats Acquire four times per window. A lapsed
 	// ticket is skipped, but keeps its position for another three quarters in case its
-	// waiter was only slow.
+	// waiter was only slow. A backend that skips refreshes may keep a ticket longer.
 	//
 	// Zero means that tickets belong to a session that the backend keeps alive.
 	LivenessWindow time.Duration

@@ -30,6 +30,7 @@ import (
 	_ "github.com/go-dlm/dlm/clockskew"
 	_ "github.com/go-dlm/dlm/dlmurl"
 	_ "github.com/go-dlm/dlm/driver"
+	_ "github.com/go-dlm/dlm/driver/cas"
 	_ "github.com/go-dlm/dlm/driver/drivertest"
 	_ "github.com/go-dlm/dlm/driver/flow"
 	_ "github.com/go-dlm/dlm/fence"
