@@ -144,6 +144,8 @@ lint-clients: client-tools
 	cd clients/python && $(python) -m mypy --strict
 	$(npm) run typecheck
 	$(npm) run lint
+	clients/typescript/node_modules/.bin/tsc -p internal/dashboard
+	cd internal/dashboard && ../../clients/typescript/node_modules/.bin/eslint --max-warnings 0 -c ../../clients/typescript/eslint.config.mjs .
 
 .PHONY: arch
 arch: tools # the import rules, see tools/arch

@@ -3,10 +3,12 @@ import { defineConfig } from "eslint/config";
 import ts from "typescript-eslint";
 
 export default defineConfig({ ignores: ["build", "dist"] }, js.configs.recommended, {
-  files: ["**/*.ts"],
+  // assets/ has the dashboard's pages, when ESLint runs in internal/dashboard.
+  files: ["**/*.ts", "assets/*.js"],
   extends: [ts.configs.strictTypeChecked],
   languageOptions: { parserOptions: { projectService: true } },
   rules: {
+    "no-undef": "off", // the type checker finds these
     "@typescript-eslint/no-confusing-void-expression": ["error", { ignoreArrowShorthand: true }],
     "@typescript-eslint/no-floating-promises": [
       "error",

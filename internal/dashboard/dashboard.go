@@ -1,8 +1,8 @@
 // Package dashboard is the web dashboard of `dlm ui` and `dlm serve`.
 //
 // Pages poll a private JSON API. It responds from samples that all viewers share,
-// filtered by each client's prefixes. The server that mounts it checks Host, Origin
-// and credentials.
+// filtered by each client's prefixes, and from cached queries of the journal. The
+// server that mounts it checks Host, Origin and credentials.
 package dashboard
 
 import (
@@ -54,6 +54,7 @@ type Dashboard struct {
 	locks    *poller[sample]
 	findings *poller[[]findingView]
 	cluster  *poller[*clusterView]
+	journal  *journalCache
 
 	mu       sync.Mutex
 	prefixes map[string]*poller[sample]
@@ -61,7 +62,7 @@ type Dashboard struct {
 
 // New returns a dashboard. The caller must close it before the backend.
 func New(cfg Config) *Dashboard {
-	d := &Dashboard{cfg: cfg, prefixes: make(map[string]*poller[sample])}
+	d := &Dashboard{cfg: cfg, journal: newJournalCache(cfg.History), prefixes: make(map[string]*poller[sample])}
 	//lint:ignore fatcontext it is set once, from the background context
 	d.tasks.ctx, d.tasks.cancel = context.WithCancel(context.Background())
 	d.locks = d.newSampler("", linger)
@@ -90,6 +91,10 @@ func (d *Dashboard) API() http.Handler {
 	mux.Handle("GET "+APIPath+"key", endpoint(d.getKey))
 	mux.Handle("GET "+APIPath+"doctor", endpoint(latest(d, d.findings)))
 	mux.Handle("GET "+APIPath+"cluster", endpoint(latest(d, d.cluster)))
+	mux.Handle("GET "+APIPath+"status", endpoint(d.getStatus))
+	mux.Handle("GET "+APIPath+"history", journalEndpoint(d, selectPage, newHistoryView))
+	mux.Handle("GET "+APIPath+"losses", journalEndpoint(d, selectLosses, newLossesView))
+	mux.Handle("GET "+APIPath+"charts", journalEndpoint(d, selectCharted, newChartsView))
 	mux.Handle("POST "+APIPath+"release", endpoint(d.forceRelease))
 	return withSecurityHeaders(mux)
 }
@@ -144,6 +149,11 @@ type status struct {
 	Error  string `json:"error"`
 }
 
+// getStatus serves a page that does not read the store.
+func (d *Dashboard) getStatus(_ *http.Request, client *access.Client) (response[struct{}], error) {
+	return response[struct{}]{status: statusOf[struct{}](d, client)}, nil
+}
+
 // statusOf describes the worst of the readings.
 func statusOf[T any](d *Dashboard, client *access.Client, readings ...reading[T]) status {
 	s := status{Store: d.cfg.Store, Client: client.Name, Loaded: true}
@@ -161,9 +171,11 @@ func statusOf[T any](d *Dashboard, client *access.Client, readings ...reading[T]
 	return s
 }
 
-// describeError hides the store's message, which can name any key, from restricted clients.
+func seesAllKeys(client *access.Client) bool { return slices.Contains(client.Scope(""), "") }
+
+// describeError hides a store's or journal's message, which can name any key, from restricted clients.
 func describeError(client *access.Client, err error) string {
-	if slices.Contains(client.Scope(""), "") || errors.Is(err, errTooManyPrefixes) {
+	if seesAllKeys(client) || errors.Is(err, errTooManyPrefixes) || errors.Is(err, errJournalTimeout) {
 		return strings.TrimPrefix(err.Error(), driver.ErrNotApplied.Error()+": ")
 	}
 	return "only clients with access to all keys see the cause"

@@ -1,12 +1,14 @@
 package dashboard
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
@@ -16,6 +18,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/history"
 	"github.com/go-dlm/dlm/internal/daemon/access"
 	"github.com/go-dlm/dlm/memlock"
 )
@@ -30,6 +33,7 @@ type fixture struct {
 
 	lists, delay atomic.Int64
 	broken       atomic.Bool
+	journal      fakeJournal
 }
 
 func (f *fixture) List(ctx context.Context, prefix, after string, limit int) ([]driver.KeyInfo, error) {
@@ -51,7 +55,7 @@ func run(t *testing.T, test func(*fixture)) {
 		want(f, err, nil)
 		f.Backend, err = memlock.New(memlock.NewStore(), nil)
 		want(f, err, nil)
-		d := New(Config{Backend: f})
+		d := New(Config{Backend: f, History: &f.journal})
 		defer d.Close()
 		f.api = d.API()
 		test(f)
@@ -122,10 +126,59 @@ func TestOrderSearchAndScope(t *testing.T) {
 
 func TestBadQueries(t *testing.T) {
 	run(t, func(f *fixture) {
-		for _, path := range []string{"locks?page=0", "locks?page=x", "locks?sort=x", "locks?prefix=%ff", "key", "key?key=" + strings.Repeat("k", 513)} {
+		for _, path := range []string{
+			"locks?page=0", "locks?page=x", "locks?sort=x", "locks?prefix=%ff", "locks?search=%ff", "key", "key?key=" + strings.Repeat("k", 513),
+			"history?key=", "history?search=%ff", "history?after=%ff", "losses?prefix=%ff", "history?since=yesterday", "charts?until=0001-01-01T00:00:00Z",
+			"history?since=2026-01-02T00:00:00Z&until=2026-01-01T00:00:00Z",
+		} {
 			want(f, f.request(path).Code, http.StatusBadRequest)
 		}
 		want(f, f.lists.Load(), 0)
+		want(f, len(f.journal.asked()), 0)
+	})
+}
+
+func TestSearch(t *testing.T) {
+	run(t, func(f *fixture) {
+		const random = "/QQDBQQQQQQQQQQQQQQQQQQQQQ7"
+		f.claim("billing/customer-1042/invoice", "Ärger-1"+random+"@app")
+		f.claim("b/1", "db-1"+random)
+		f.claim("b/1", "Mailer"+random)
+		for text, keys := range map[string]string{
+			"customer-1042": "billing/customer-1042/invoice",
+			"INVOICE":       "billing/customer-1042/invoice",
+			"ärger-1@APP":   "billing/customer-1042/invoice",
+			"DB":            "b/1",
+			"mailer":        "b/1",
+			"db-1" + random: "b/1",
+			"%":             "",
+		} {
+			want(f, f.keys("search="+url.QueryEscape(text)), keys)
+		}
+		want(f, *f.list("search=mailer").Data.Rows[0].Match, matchView{"waiter", "Mailer" + random})
+		want(f, f.keys("search=1&prefix=b/"), "b/1")
+		f.client = "team"
+		want(f, f.keys("search=customer"), "")
+	})
+}
+
+func TestSemaphoresAreNotExclusive(t *testing.T) {
+	run(t, func(f *fixture) {
+		var first driver.Lease
+		for i := range 4 {
+			lease, err := f.Acquire(f.t.Context(), driver.Request{Key: "k", Owner: fmt.Sprint(i), TTL: time.Hour, Limit: 2, Enqueue: true})
+			want(f, errors.Is(err, driver.ErrHeld), i >= 2)
+			first = cmp.Or(first, lease)
+		}
+		want(f, f.list("").Data.Rows[0].Oldest.Mode, "semaphore")
+		want(f, f.Release(f.t.Context(), first), nil)
+		advance(sampleInterval)
+		key := get[keyView](f, "key?key=k").Data
+		want(f, [3]string{key.Holders[0].Mode, key.Waiters[0].Mode, key.History[0].Mode}, [3]string{"semaphore", "semaphore", "semaphore"})
+
+		f.journal.page.Holds = []history.Hold{{Permits: 2}, {Permits: 1}, {Permits: 0}, {Mode: driver.Shared}}
+		modes := firstViews(query[historyView](f, "history").Data.Holds, pageSize, func(h holdView) string { return h.Mode })
+		want(f, strings.Join(modes, ","), "semaphore,exclusive,,shared")
 	})
 }
 
@@ -203,6 +256,9 @@ func TestKeysBeyondTheSample(t *testing.T) {
 		extra := f.claim("b/1", "holder")
 		advance(sampleInterval)
 		want(f, f.list("sort=key").Data.Truncated, true)
+		want(f, f.list("search=/1").Data.Truncated, true)
+		want(f, f.keys("search=z/"), "z/1")
+		want(f, f.keys("search=c/9999"), "c/9999") // the last of the sample
 		f.client = "team"
 		want(f, f.keys("sort=key"), "b/1 z/1")
 		want(f, f.list("").Data.Truncated, false)

@@ -52,12 +52,25 @@ type endedView struct {
 	GoneBy   int64 `json:"goneBy"`
 }
 
-func newHolderView(h driver.HolderInfo) holderView {
-	return holderView{h.Owner, h.Token, h.Mode.String(), h.Held.Milliseconds(), h.TTL.Milliseconds(), h.Remaining.Milliseconds()}
+// modeName returns "" if the limit is unknown, as the grant may then be a semaphore's.
+func modeName(mode driver.Mode, limit int) string {
+	switch {
+	case mode == driver.Shared || limit == 1:
+		return mode.String()
+	case limit > 1:
+		return "semaphore"
+	}
+	return ""
 }
 
-func newWaiterView(w driver.WaiterInfo) waiterView {
-	return waiterView{w.Owner, w.Mode.String(), w.Waiting.Milliseconds()}
+func newHolderView(h driver.HolderInfo, limit int) holderView {
+	return holderView{h.Owner, h.Token, modeName(h.Mode, limit), h.Held.Milliseconds(), h.TTL.Milliseconds(), h.Remaining.Milliseconds()}
+}
+
+func (k *keyState) holderView(h driver.HolderInfo) holderView { return newHolderView(h, k.Limit) }
+
+func (k *keyState) waiterView(w driver.WaiterInfo) waiterView {
+	return waiterView{w.Owner, modeName(w.Mode, k.Limit), w.Waiting.Milliseconds()}
 }
 
 func (d *Dashboard) getKey(r *http.Request, client *access.Client) (*response[keyView], error) {
@@ -70,8 +83,8 @@ func (d *Dashboard) getKey(r *http.Request, client *access.Client) (*response[ke
 	state := part.value.find(key)
 	return &response[keyView]{statusOf(d, client, part), keyView{
 		Key: key, Limit: state.Limit,
-		Holders: firstViews(state.Holders, maxRows, newHolderView), HolderCount: len(state.Holders),
-		Waiters: firstViews(state.Waiters, maxRows, newWaiterView), WaiterCount: len(state.Waiters),
+		Holders: firstViews(state.Holders, maxRows, state.holderView), HolderCount: len(state.Holders),
+		Waiters: firstViews(state.Waiters, maxRows, state.waiterView), WaiterCount: len(state.Waiters),
 		History: timeline(part.value.history, key), SampledSince: part.value.started.UnixMilli(), SampledAt: part.value.at.UnixMilli(),
 		CanForce: d.cfg.Force != nil && client.Require(access.Force) == nil,
 	}}, nil
@@ -81,7 +94,7 @@ func timeline(history []endedGrant, key string) []endedView {
 	views := []endedView{}
 	for _, g := range slices.Backward(history) {
 		if g.key == key && len(views) < maxTimeline {
-			views = append(views, endedView{newHolderView(g.holder), g.lastSeen.UnixMilli(), g.goneBy.UnixMilli()})
+			views = append(views, endedView{newHolderView(g.holder, g.limit), g.lastSeen.UnixMilli(), g.goneBy.UnixMilli()})
 		}
 	}
 	return views

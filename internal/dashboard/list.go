@@ -7,7 +7,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/internal/apiconv"
 	"github.com/go-dlm/dlm/internal/daemon/access"
 )
@@ -32,6 +31,7 @@ type rowView struct {
 	Oldest      *holderView `json:"oldest"`
 	Waiters     int         `json:"waiters"`
 	LongestWait int64       `json:"longestWait"`
+	Match       *matchView  `json:"match"`
 }
 
 var orders = map[string]func(a, b *keyState) int{"waiters": byWaiters, "held": byHeld, "key": byKey}
@@ -42,6 +42,7 @@ func byWaiters(a, b *keyState) int { return cmp.Or(len(b.Waiters)-len(a.Waiters)
 
 type listQuery struct {
 	prefix string
+	search string
 	order  func(a, b *keyState) int
 	page   int
 }
@@ -54,8 +55,8 @@ func parseListQuery(r *http.Request) (q listQuery, err error) {
 	if q.page, err = strconv.Atoi(cmp.Or(params.Get("page"), "1")); err != nil || q.page < 1 {
 		return q, apiconv.Invalidf("page must be a positive number")
 	}
-	q.prefix = params.Get("prefix")
-	return q, apiconv.CheckText("prefix", q.prefix, dlm.MaxKeyLen)
+	q.prefix, q.search = params.Get("prefix"), params.Get("search")
+	return q, checkSearch(params)
 }
 
 func (d *Dashboard) listLocks(r *http.Request, client *access.Client) (*response[listView], error) {
@@ -63,23 +64,10 @@ func (d *Dashboard) listLocks(r *http.Request, client *access.Client) (*response
 	if err != nil {
 		return nil, err
 	}
-	var (
-		readings  []reading[sample]
-		keys      []*keyState
-		truncated bool
-	)
-	all := d.locks.start(&d.tasks).await(r.Context())
-	for _, prefix := range client.Scope(query.prefix) {
-		part := d.narrow(r.Context(), all, prefix)
-		readings, truncated = append(readings, part), truncated || !part.value.covers(prefix)
-		matches := part.value.under(prefix)
-		for i := range matches {
-			keys = append(keys, &matches[i])
-		}
-	}
-	view := newListView(keys, query)
-	view.Truncated = truncated
-	return &response[listView]{statusOf(d, client, readings...), view}, nil
+	found := d.selectKeys(r.Context(), client.Scope(query.prefix), query.search)
+	view := newListView(found.keys, query)
+	view.Truncated = found.truncated
+	return &response[listView]{statusOf(d, client, found.readings...), view}, nil
 }
 
 func newListView(keys []*keyState, query listQuery) listView {
@@ -93,16 +81,16 @@ func newListView(keys []*keyState, query listQuery) listView {
 	}
 	slices.SortFunc(keys, query.order)
 	v.Page = min(query.page, v.Pages) // the list may have shrunk
-	v.Rows = firstViews(keys[(v.Page-1)*pageSize:], pageSize, newRowView)
+	v.Rows = firstViews(keys[(v.Page-1)*pageSize:], pageSize, func(k *keyState) rowView { return newRowView(k, newSearch(query.search)) })
 	return v
 }
 
-func newRowView(k *keyState) rowView {
+func newRowView(k *keyState, s search) rowView {
 	row := rowView{Key: k.Key, Limit: k.Limit, Holders: len(k.Holders), Waiters: len(k.Waiters), LongestWait: k.longestWait()}
 	if len(k.Holders) > 0 {
-		oldest := newHolderView(k.Holders[0])
-		row.Oldest = &oldest
+		row.Oldest = new(k.holderView(k.Holders[0]))
 	}
+	row.Match, _ = s.match(k)
 	return row
 }
 

@@ -42,6 +42,7 @@ type keyState struct {
 // endedGrant is a grant that one sample had and the next did not.
 type endedGrant struct {
 	key              string
+	limit            int
 	holder           driver.HolderInfo
 	lastSeen, goneBy time.Time
 }
@@ -102,7 +103,7 @@ func (s sample) endedBy(next sample) (ended []endedGrant) {
 		current := next.find(old.Key).Holders
 		for _, h := range old.Holders {
 			if !slices.ContainsFunc(current, func(c driver.HolderInfo) bool { return c.Token == h.Token }) {
-				ended = append(ended, endedGrant{old.Key, h, s.at, next.at})
+				ended = append(ended, endedGrant{old.Key, old.Limit, h, s.at, next.at})
 			}
 		}
 	}

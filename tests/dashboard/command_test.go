@@ -51,11 +51,12 @@ func TestPermissions(t *testing.T) {
 
 	for _, s := range []site{node, f.serve("ui", "--backend", store+"ops", clients, "--allow-force")} {
 		api := s.url + "/ui/api/"
-		for _, path := range []string{"locks", "key?key=k", "doctor", "cluster"} {
+		for _, path := range []string{"locks", "key?key=k", "doctor", "cluster", "status", "history", "losses", "charts"} {
 			f.wantResponse(401, "bearer token", api+path, "")
 			f.wantResponse(403, "permission", api+path, "", as("app")...)
 		}
 		f.wantResponse(403, "must begin with", api+"key?key=k", "", as("team")...)
+		f.wantResponse(403, "must begin with", api+"history?key=k", "", as("team")...)
 		f.wantResponse(200, `"canForce":false`, api+"key?key=k", "", as("reader")...)
 
 		release := fmt.Sprintf(`{"key":"k","token":"%d"}`, f.Acquire(m, "k", time.Hour).Token)

@@ -24,7 +24,7 @@ func behindNginx(b browser) {
 		b.await("#sign-in", "bearer token")
 		b.want("location.pathname", path+"/ui/")
 		b.press("ops" + enter)
-		b.await("tbody tr:only-child", "report"+path)
+		b.await("#locks-table tbody tr:only-child", "report"+path)
 		b.click("#locks-table a")
 		b.await("#holders-table", "worker")
 		b.click("#holders-table button")

@@ -27,6 +27,6 @@ func TestOtherStores(t *testing.T) {
 	nodes[2].Kill()
 	b.await("#view", "The cluster has no leader")
 	b.await("#members-table", "unreachable")
-	b.screenshot("no-leader")
+	b.checkLayout("no-leader")
 	b.checkConsole()
 }

@@ -2,17 +2,13 @@ package dashboard_test
 
 import (
 	"encoding/json"
-	"flag"
 	"fmt"
 	"net/http"
 	"os"
-	"path/filepath"
 	"strings"
 
 	"github.com/go-dlm/dlm/tests/servers"
 )
-
-var screenshots = flag.String("screenshots", "", "`directory` for screenshots")
 
 // WebDriver's key codes.
 const (
@@ -46,6 +42,7 @@ func (f fixture) browser() browser {
 	f.start("chromedriver", "--port="+port).log.Await(f, "started successfully")
 	b := browser{f, "http://127.0.0.1:" + port + "/session"}
 	b.session += "/" + command[struct{ SessionID string }](b, "", object{"capabilities": object{"alwaysMatch": options}}).SessionID
+	b.setZone("UTC")
 	return b
 }
 
@@ -104,12 +101,6 @@ func (b browser) press(keys string) {
 		actions = append(actions, object{"type": "keyDown", "value": string(key)}, object{"type": "keyUp", "value": string(key)})
 	}
 	command[struct{}](b, "/actions", object{"actions": []object{{"type": "key", "id": "keyboard", "actions": actions}}})
-}
-
-func (b browser) screenshot(name string) {
-	if *screenshots != "" {
-		b.Must(os.WriteFile(filepath.Join(*screenshots, name+".png"), command[[]byte](b, "/screenshot", nil), 0o600))
-	}
 }
 
 // consoleErrors returns new script errors and CSP violations. The tests cause network errors on purpose.

@@ -1,71 +1,114 @@
-// Routing, polling and the controls around the page. The fragment #PAGE?QUERY shows api/PAGE?QUERY.
+// Routing, polling and the controls around the page. The fragment has the form #PAGE?QUERY.
 
-import { call, credentials } from "./api.js";
-import { $, render, setText } from "./dom.js";
-import { duration, visible } from "./format.js";
-import { confirmRelease } from "./release.js";
-import { clusterPage, doctorPage, empty, keyPage, locksPage } from "./views.js";
+/** @import { Journal, JournalResponse, Page, PageState, Result, Status } from "../types.js" */
 
-const pollMs = 1000;
-const typingMs = 200;
-const pages = {
-  locks: { title: "Locks", view: locksPage },
-  key: { view: keyPage },
-  doctor: { title: "Doctor", view: doctorPage },
-  cluster: { title: "Cluster", view: clusterPage },
-};
+import { credentials, poll, refused } from "./api.js";
+import { $, byId, render, setText } from "./dom.js";
+import { readFilters, search, writeFilters } from "./filters.js";
+import { duration, fromInput, visible, withQuery } from "./format.js";
+import { clusterPage, doctorPage } from "./health-pages.js";
+import { historyPage } from "./history-page.js";
+import { keyPage } from "./key-page.js";
+import { locksPage } from "./locks-page.js";
+import { confirmRelease, dialog } from "./release.js";
+import { empty } from "./widgets.js";
 
-let timer;
-let generation = 0; // responses of an earlier generation are dropped
+const liveMs = 1000;
+const journalMs = 5000;
+const typingMs = 250;
+/** @type {Record<string, Page<unknown>>} */
+const pages = { locks: locksPage, key: keyPage, history: historyPage, doctor: doctorPage, cluster: clusterPage };
+const tokenInput = byId("token", HTMLInputElement);
+
+let polling = new AbortController();
 let paused = false;
+/** @type {Omit<PageState<unknown>, "params">} */
+let shown = { live: undefined, stale: false, journal: {} };
+let scrollToTimeline = false;
 
 function route() {
-  const [, page, query] = location.hash.match(/^#?([^?]*)(.*)/);
-  return { page: Object.hasOwn(pages, page) ? page : "locks", params: new URLSearchParams(query) };
+  const [, path = "", query] = /^#?([^?]*)(.*)/.exec(location.hash) ?? [];
+  const id = Object.hasOwn(pages, path) ? path : "locks";
+  return { id, page: pages[id] ?? locksPage, params: new URLSearchParams(query) };
 }
 
-function schedule(delay) {
-  clearTimeout(timer);
-  generation++;
-  timer = setTimeout(refresh, delay);
+/** Replaces the running polls. The page keeps its data until the new ones respond. */
+function restart(delayMs = 0) {
+  polling.abort();
+  polling = new AbortController();
+  const { signal } = polling;
+  setTimeout(() => {
+    if (!signal.aborted) startPolls(signal);
+  }, delayMs);
 }
 
-async function refresh() {
-  const started = generation;
-  const { page, params } = route();
-  const result = await call(`${page}?${params}`);
-  if (started !== generation) return;
-  const refused = [400, 401, 403].includes(result.status);
-  if (!paused && !refused) schedule(pollMs);
-  $("sign-in").hidden = result.status !== 401;
-  $("filters").hidden = page !== "locks" || result.status === 401;
-  $("sign-out").hidden = !credentials.get();
-  if (result.body) showData(result.body, pages[page].view, params);
-  else if (refused) showRefusal(result);
-  else showState("Disconnected", "critical", `${result.error} Retrying.`);
+/** @param {AbortSignal} signal */
+function startPolls(signal) {
+  const { id, page, params } = route();
+  const draw = () => {
+    render($("view"), page.view({ ...shown, params }));
+    if (scrollToTimeline && shown.live && shown.journal.holds) {
+      scrollToTimeline = false;
+      document.getElementById("timeline")?.scrollIntoView();
+    }
+  };
+
+  /** @param {Result<Status & { data: unknown }>} result */
+  const receiveLive = ({ body, error, status }) => {
+    $("sign-in").hidden = status !== 401;
+    $("filters").hidden = !["locks", "history"].includes(id) || status === 401;
+    $("sign-out").hidden = !credentials.get();
+    if (body) {
+      showStatus(body);
+      shown.live = body.loaded ? body.data : undefined;
+    } else if (refused(status)) {
+      polling.abort();
+      showRefusal(error, status);
+      return;
+    } else {
+      showState("Disconnected", "critical", `${error} Retrying.`);
+    }
+    draw();
+  };
+  void poll(`${page.endpoint}?${params.toString()}`, { signal, intervalMs: liveMs, once: paused, whileHidden: true }, receiveLive);
+
+  for (const [name, path] of Object.entries(page.journal?.(params) ?? {})) {
+    const part = /** @type {keyof Journal} */ (name);
+    /** @param {Result<JournalResponse<never>>} result */
+    const receive = ({ body, error, status }) => {
+      // The live poll reports missing credentials and a lost connection.
+      if (status === 401 || status === 403 || (status === 0 && shown.journal[part])) return;
+      shown.journal[part] = body ?? { enabled: true, error, data: null };
+      draw();
+    };
+    if (path) void poll(path, { signal, intervalMs: journalMs, once: paused, whileHidden: false }, receive);
+  }
 }
 
+/** @param {string} state */
 function showState(state, tone = "", problem = "", age = "") {
   setText($("state"), state);
   $("state").className = `badge ${tone}`;
   setText($("problem"), problem);
   setText($("age"), age);
-  $("view").classList.toggle("stale", problem !== "");
+  shown.stale = problem !== "";
 }
 
-function showData({ store, client, loaded, age, stale, error, data }, view, params) {
+/** @param {Status} status */
+function showStatus({ store, client, loaded, age, stale, error }) {
   setText($("store"), client === "anonymous" ? store : `${store}, as ${client}`);
-  const sampled = loaded && !paused && age > 3 * pollMs ? `as of ${duration(age)} ago` : "";
+  const sampled = loaded && !paused && age > 3 * liveMs ? `as of ${duration(age)} ago` : "";
   const fallback = loaded ? "Showing the last data, and retrying." : "Retrying.";
   if (error) showState("Store unreachable", "critical", `Cannot read the store: ${visible(error)}. ${fallback}`, sampled);
   else if (stale) showState("Store unreachable", "critical", `The store is not responding. ${fallback}`, sampled);
   else if (!loaded) showState("Loading");
   else if (paused) showState("Paused", "warning");
   else showState("Live", "ok", "", sampled);
-  render($("view"), loaded ? view(data, params) : empty("Waiting for the store…"));
 }
 
-function showRefusal({ error, status }) {
+/** @param {string} error @param {number} status */
+function showRefusal(error, status) {
+  shown = { live: undefined, stale: false, journal: {} };
   render($("view"));
   if (status !== 401) {
     showState("Refused", "critical", error);
@@ -73,26 +116,21 @@ function showRefusal({ error, status }) {
   }
   showState("Signed out", "", credentials.get() ? error : "");
   setText($("store"), "");
-  $("token").focus();
+  tokenInput.focus();
 }
 
 function navigate() {
-  const { page, params } = route();
-  const title = pages[page].title ?? visible(params.get("key") ?? "");
-  document.title = `${title} · dlm`;
-  setText($("title"), title);
+  const { id, page, params } = route();
+  document.title = `${page.title(params)} · dlm`;
+  setText($("title"), page.title(params));
   setText($("notice"), "");
-  for (const link of document.querySelectorAll("nav a")) link.setAttribute("aria-current", link.hash === `#${page}` && "page");
-  $("confirm").close();
-  $("prefix").value = params.get("prefix") ?? "";
-  $("sort").value = params.get("sort") ?? "waiters";
+  for (const link of $("pages").querySelectorAll("a")) link.setAttribute("aria-current", link.hash === `#${id}` ? "page" : "false");
+  dialog.close();
+  writeFilters(id, params);
+  shown = { live: undefined, stale: false, journal: {} };
+  scrollToTimeline = id === "key" && (params.has("at") || params.has("after"));
   render($("view"), empty("Loading…"));
-  schedule(0);
-}
-
-function filter(page, delay = 0) {
-  history.replaceState(null, "", `#locks?${new URLSearchParams({ prefix: $("prefix").value, sort: $("sort").value, page })}`);
-  schedule(delay);
+  restart();
 }
 
 addEventListener("hashchange", () => {
@@ -100,25 +138,36 @@ addEventListener("hashchange", () => {
   $("title").focus();
 });
 addEventListener("keydown", (event) => {
-  if (event.key !== "/" || event.target.matches("input") || $("filters").hidden) return;
+  if (event.key !== "/" || event.target instanceof HTMLInputElement || $("filters").hidden) return;
   event.preventDefault();
-  $("prefix").focus();
+  search.focus();
 });
-$("prefix").addEventListener("input", () => filter(1, typingMs));
-$("sort").addEventListener("change", () => filter(1));
-$("view").addEventListener("click", ({ target: { dataset } }) => {
-  if (dataset.page) filter(dataset.page);
-  if (dataset.token) confirmRelease(dataset);
+$("filters").addEventListener("input", ({ target }) => {
+  const { id, params } = route();
+  history.replaceState(null, "", readFilters(id, params));
+  restart(target instanceof HTMLSelectElement ? 0 : typingMs);
+});
+$("view").addEventListener("click", ({ target }) => {
+  if (!(target instanceof HTMLElement)) return;
+  if (target.dataset.token) confirmRelease(target.dataset);
+  if (target.dataset.page) {
+    history.replaceState(null, "", withQuery("#locks", { ...Object.fromEntries(route().params), page: target.dataset.page }));
+    restart();
+  }
+});
+$("view").addEventListener("submit", (event) => {
+  event.preventDefault();
+  location.hash = withQuery("#key", { key: route().params.get("key"), at: fromInput(byId("at", HTMLInputElement).value) });
 });
 $("pause").addEventListener("click", () => {
   paused = !paused;
   setText($("pause"), paused ? "Resume" : "Pause");
-  schedule(0);
+  restart();
 });
 $("sign-in").addEventListener("submit", (event) => {
   event.preventDefault();
-  credentials.set($("token").value.trim());
-  $("token").value = "";
+  credentials.set(tokenInput.value.trim());
+  tokenInput.value = "";
   navigate();
 });
 $("sign-out").addEventListener("click", () => {
