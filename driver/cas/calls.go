@@ -86,8 +86,7 @@ func (b *Backend) Downgrade(ctx context.Context, lease driver.Lease) error {
 
 // ForceRelease implements [driver.Forcer]. A holder notices at its next renewal.
 func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) ([]driver.HolderInfo, error) {
-	r := b.do(ctx, key, &call{apply: func(s *step) result {
-		s.urgent = true
+	r := b.do(ctx, key, &call{forced: true, apply: func(s *step) result {
 		return result{removed: s.rules.ForceRelease(key, token)}
 	}})[0]
 	return r.removed, r.err

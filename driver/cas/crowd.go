@@ -2,6 +2,7 @@ package cas
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
@@ -32,7 +33,7 @@ func (b *Backend) paddedLife(life time.Duration) time.Duration {
 // lapse early without it.
 func (s *step) needsRefresh(own *lockrules.Record, req driver.Request) bool {
 	return own == nil || own.Status != lockrules.Waiting || own.Expires-s.now < s.b.life ||
-		own.TTL != req.TTL || own.Mode != req.Mode || own.Limit != req.Limit
+		own.TTL != req.TTL || own.Mode != req.Mode || (own.Limit > 1) != (req.Limit > 1) // a resize changes the limit
 }
 
 // prolongTickets sets the life of this client's tickets by their place in the queue. Any
@@ -70,30 +71,49 @@ func (s *step) callRoll() {
 	}
 }
 
-// planPause starts a pause if many writes have passed another client's overdue renewal.
-// The holder then gets its write in, however slow its connection is beside the waiters'.
-// It may also be dead or never renew, so a tenth of its TTL lies between two pauses.
+// planPause starts a pause if waiters have often passed another client's overdue renewal.
+// The holder then gets its write in, however slow its connection is beside theirs. It may
+// also be dead or never renew, so waiters get their turn between two pauses.
 func (s *step) planPause(next *state) {
 	for i := range next.Grants {
 		e := &next.Grants[i]
 		if e.Unconfirmed || e.Client == s.b.id || e.Left-e.Late > e.TTL/10*6 {
 			continue
 		}
-		next.Passed = s.from.Passed + 1
-		if next.Passed >= writesBeforePause && (e.PauseUntil == 0 || e.Left <= e.PauseUntil-e.TTL/10) {
-			next.Passed, e.PauseUntil = 0, max(e.Left-min(e.TTL/4, e.Life/4, longestPause), 1)
+		if next.Passed = s.from.Passed; !s.yields {
+			return
+		}
+		if next.Passed++; next.Passed >= writesBeforePause && mayPause(next.Grants, e) {
+			next.Passed, e.PauseUntil = 0, max(e.Left-e.pauseLength(), 1)
 			return
 		}
 	}
 }
 
+func (e *entry) pauseLength() time.Duration { return min(e.TTL/4, e.Life/4, longestPause) }
+
+// mayPause reports whether the last pause for e ended a tenth of its TTL ago, and any for
+// other grants as long ago as they lasted.
+func mayPause(grants []entry, e *entry) bool {
+	return !slices.ContainsFunc(grants, func(g entry) bool {
+		gap := g.pauseLength()
+		if g.Owner == e.Owner {
+			gap = g.TTL / 10
+		}
+		return g.PauseUntil > 0 && g.Left > g.PauseUntil-gap
+	})
+}
+
+// yields reports whether a call waits for the end of a pause. Only holders and forced
+// releases do not. A chain of hand-overs could otherwise fill the pause.
+func (v *view) yields(c *call) bool {
+	return !c.forced && !slices.ContainsFunc(v.Grants, func(e entry) bool { return e.Owner == c.owner && !e.Unconfirmed })
+}
+
 // pause returns how long the step's write must wait.
 func (s *step) pause() (d time.Duration) {
-	if s.urgent {
-		return 0
-	}
 	for _, e := range s.from.Grants {
-		if e.PauseUntil > 0 {
+		if s.yields && e.PauseUntil > 0 {
 			d = max(d, e.deadline-e.PauseUntil-s.now)
 		}
 	}

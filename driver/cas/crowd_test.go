@@ -33,31 +33,152 @@ func enqueue(ctx context.Context, b driver.Backend, owner string) (driver.Lease,
 	return b.Acquire(ctx, req)
 }
 
-// A rival that writes without a break wins every race against a slower holder.
-func TestDistantHolderOutlastsBusyWaiter(t *testing.T) {
+// A client that writes without a break wins every race against a slower holder.
+func TestDistantHolderOutlastsBusyClient(t *testing.T) {
 	t.Parallel()
-	for _, ttl := range []time.Duration{2 * time.Second, 15 * time.Second} {
-		t.Run(ttl.String(), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				s := newServer()
-				holder := manage(t, open(t, &conn{server: s, delay: 50 * time.Millisecond}, cas.Options{}))
-				lock, err := holder.TryLock(t.Context(), "k", ttl)
-				if err != nil {
-					t.Fatal(err)
-				}
-				rival := open(t, &conn{server: s, delay: 20 * time.Millisecond}, cas.Options{})
-				for end := time.Now().Add(3 * ttl); time.Now().Before(end); {
-					if _, err := enqueue(t.Context(), rival, "rival"); !errors.Is(err, driver.ErrHeld) {
-						t.Fatalf("the rival's Acquire: %v", err)
+	for _, tt := range []struct {
+		name           string
+		limit, callers int
+		moved          bool // the holder acquired through the busy client
+	}{{"waiter", 1, 1, false}, {"moved holder", 1, 1, true}, {"other permits", 9, 4, false}, {"hand-overs", 2, 20, false}} {
+		for _, ttl := range []time.Duration{2 * time.Second, 8 * time.Second} {
+			t.Run(fmt.Sprint(tt.name, "/", ttl), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					s := newServer()
+					busy := open(t, &conn{server: s, delay: 20 * time.Millisecond}, cas.Options{})
+					distant := open(t, &conn{server: s, delay: 50 * time.Millisecond}, cas.Options{})
+					first, req := distant, driver.Request{Key: "k", Owner: "holder", TTL: ttl, Limit: tt.limit, Enqueue: true}
+					if tt.moved {
+						first = busy
 					}
-					release(t, rival, driver.Lease{Key: "k", Owner: "rival"})
+					renewed := time.Now()
+					lease, err := first.Acquire(t.Context(), req)
+					if err == nil {
+						renewed, err = time.Now(), extend(t.Context(), distant, lease)
+					}
+					ctx, stop := context.WithCancel(t.Context())
+					var callers sync.WaitGroup
+					for i := range tt.callers {
+						callers.Go(func() {
+							time.Sleep(time.Duration(i) * 30 * time.Millisecond)
+							req := driver.Request{Key: "k", Owner: fmt.Sprint(i), TTL: time.Minute, Limit: tt.limit, Enqueue: true}
+							for ctx.Err() == nil {
+								if _, err := busy.Acquire(ctx, req); err == nil || tt.limit == 1 {
+									_ = busy.Release(ctx, driver.Lease{Key: "k", Owner: req.Owner})
+								}
+							}
+						})
+					}
+					for i := 0; i < 3 && err == nil; i++ { // as a manager renews
+						time.Sleep(time.Until(renewed.Add(ttl / 3)))
+						inTime, cancel := context.WithDeadline(ctx, renewed.Add(ttl))
+						renewed, err = time.Now(), extend(inTime, distant, lease)
+						cancel()
+					}
+					stop()
+					if callers.Wait(); err != nil {
+						t.Error(err)
+					}
+				})
+			})
+		}
+	}
+}
+
+// Holders that never renew must not keep everyone else paused.
+func TestPausesLeaveTimeForWaiters(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer()
+		readers := s.open(t)
+		for i := range 30 {
+			req := request("k", fmt.Sprint(i), time.Minute)
+			req.Mode = driver.Shared
+			if _, err := readers.Acquire(t.Context(), req); err != nil {
+				t.Fatal(err)
+			}
+		}
+		time.Sleep(30 * time.Second)
+		waiter, turns := open(t, &conn{server: s, delay: 10 * time.Millisecond}, cas.Options{}), 0
+		for end := time.Now().Add(6 * time.Second); time.Now().Before(end); turns++ {
+			_, _ = enqueue(t.Context(), waiter, "writer")
+			release(t, waiter, driver.Lease{Key: "k", Owner: "writer"})
+		}
+		// Without pauses there are 150. With one after every eight writes there are 24 at most.
+		if turns < 30 {
+			t.Errorf("the waiter had %d turns", turns)
+		}
+	})
+}
+
+// They confirm their hand-overs at the same moment, and then renew together.
+func TestManyReadersKeepTheirLocks(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer()
+		writer := s.open(t)
+		lease := acquire(t, writer, "k", "writer", time.Minute)
+		var readers sync.WaitGroup
+		for range longtest.Pick(20, 100) {
+			m := manage(t, open(t, &conn{server: s, delay: 5 * time.Millisecond}, cas.Options{PollInterval: time.Second}))
+			readers.Go(func() {
+				lock, err := m.Acquire(t.Context(), "k", 15*time.Second, &dlm.AcquireOptions{Shared: true})
+				if err == nil {
+					time.Sleep(20 * time.Second)
+					err = lock.Release(t.Context())
 				}
-				if err := lock.Err(); err != nil {
+				if err != nil {
 					t.Error(err)
 				}
 			})
-		})
-	}
+		}
+		time.Sleep(5 * time.Second)
+		release(t, writer, lease)
+		readers.Wait()
+	})
+}
+
+func TestDistantReaderSeesShortHandOver(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer()
+		holder, last := s.open(t), s.open(t)
+		lease, woken := acquire(t, holder, "k", "a", time.Minute), make(chan time.Time, 2)
+		go func() { _ = last.Listen(t.Context(), "m", func(driver.Event) { woken <- time.Now() }) }()
+		<-woken
+		for i := range 31 {
+			b, req := last, driver.Request{Key: "k", Owner: fmt.Sprint(i), TTL: 600 * time.Millisecond, Mode: driver.Shared, Limit: 1, Enqueue: true, Manager: "m"}
+			if i < 30 {
+				b = s.open(t)
+			}
+			_, _ = b.Acquire(t.Context(), req)
+		}
+		start := time.Now()
+		release(t, holder, lease)
+		if took := (<-woken).Sub(start); took != 200*time.Millisecond {
+			t.Errorf("the last reader was woken after %v", took)
+		}
+	})
+}
+
+func TestPollAfterResizeWritesNothing(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer()
+		b := s.open(t)
+		permit := func(owner string, limit int) driver.Request {
+			return driver.Request{Key: "k", Owner: owner, TTL: time.Minute, Limit: limit, Enqueue: true}
+		}
+		for _, owner := range []string{"a", "b", "c", "waiter"} {
+			_, _ = b.Acquire(t.Context(), permit(owner, 3))
+		}
+		_, _ = b.Resize(t.Context(), permit("resizer", 2), 3)
+		_, before := s.count()
+		_, err := b.Acquire(t.Context(), permit("waiter", 3))
+		if _, after := s.count(); after != before || !errors.Is(err, driver.ErrHeld) {
+			t.Errorf("the poll made %d writes: %v", after-before, err)
+		}
+	})
 }
 
 func TestCrowdIsServedInOrderAndWritesLittle(t *testing.T) {

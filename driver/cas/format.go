@@ -25,14 +25,19 @@ type state struct {
 	// Incarnation is chosen when the record is created, and Sequence counts its writes.
 	Incarnation string `json:"incarnation"`
 	Sequence    int64  `json:"sequence"`
-	LastToken   int64  `json:"token,omitempty"`
-	LastTicket  int64  `json:"ticket,omitempty"`
-	Block       block  `json:"block,omitzero"`
+	// Earlier has the IDs of the previous writes, latest first.
+	Earlier    []string `json:"earlier,omitempty"`
+	LastToken  int64    `json:"token,omitempty"`
+	LastTicket int64    `json:"ticket,omitempty"`
+	Block      block    `json:"block,omitzero"`
 	// Passed counts the writes that have passed an overdue renewal since the last pause.
 	Passed  int     `json:"passed,omitempty"`
 	Grants  []entry `json:"grants,omitempty"`  // by rising ID
 	Tickets []entry `json:"tickets,omitempty"` // by rising ID
 }
+
+// earlierWrites bounds state.Earlier.
+const earlierWrites = 16
 
 // block is the tokens above LastToken that the key may grant until the timer ends.
 type block struct {
@@ -56,7 +61,7 @@ type timer struct {
 // entry is a grant or a ticket.
 type entry struct {
 	Owner  string        `json:"owner"`
-	Client string        `json:"client"` // the backend that requested it
+	Client string        `json:"client"` // the backend that last requested or renewed it
 	ID     int64         `json:"id"`     // token or ticket number
 	Shared bool          `json:"shared,omitempty"`
 	Limit  int           `json:"limit"`

@@ -36,9 +36,9 @@ type key struct {
 
 // call is one step of the contract. It may be applied several times.
 type call struct {
-	owner, manager   string
-	enqueue, renewal bool
-	apply            func(*step) result
+	owner, manager           string
+	enqueue, renewal, forced bool
+	apply                    func(*step) result
 
 	ctx  context.Context
 	made time.Duration

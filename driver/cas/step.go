@@ -29,7 +29,7 @@ type step struct {
 	called     time.Duration // when the current call was made
 	size       int           // see admit
 	changed    bool          // the record must be written
-	urgent     bool          // a holder waits for the write
+	yields     bool          // a call must give way to an overdue renewal
 }
 
 // newStep starts a step. If spare is for this record, it replaces the record's block.
@@ -105,6 +105,7 @@ func (s *step) Update(r *lockrules.Record, to lockrules.Record) {
 func (s *step) Renew(lease driver.Lease, expires time.Duration) bool {
 	renewed := s.Table.Renew(lease, expires)
 	if renewed {
+		s.Find(lease.Key, lease.Owner).Manager = s.b.id // no index has it
 		s.restart(lease.Owner)
 	}
 	return renewed
@@ -146,6 +147,7 @@ func (s *step) describe() driver.KeyInfo { return lockrules.Describe(s.key, s.Re
 func (s *step) next() state {
 	next := state{
 		header: newHeader(), Incarnation: s.from.Incarnation, Sequence: s.from.Sequence + 1,
+		Earlier:   append([]string{s.from.Write}, s.from.Earlier[:min(len(s.from.Earlier), earlierWrites-1)]...),
 		LastToken: s.LastToken, LastTicket: s.LastTicket, Block: s.block,
 	}
 	for owner, e := range s.entries {

@@ -87,3 +87,12 @@ func (v *view) vacant(now time.Duration) bool {
 func (v *view) hasGrant(owner string) bool {
 	return slices.ContainsFunc(v.Grants, func(e entry) bool { return e.Owner == owner })
 }
+
+// otherHolders counts the clients that have a grant, except this one.
+func (v *view) otherHolders(client string) int {
+	clients := map[string]bool{client: true}
+	for _, e := range v.Grants {
+		clients[e.Client] = true
+	}
+	return len(clients) - 1
+}

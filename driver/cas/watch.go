@@ -2,6 +2,7 @@ package cas
 
 import (
 	"context"
+	"math"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
@@ -64,7 +65,7 @@ func (k *key) notify() {
 func (k *key) follow(ctx context.Context) {
 	watcher, canWatch := k.b.store.(Watcher)
 	for failures := 0; ctx.Err() == nil; {
-		ahead, age := k.place()
+		ahead, due := k.place()
 		started, pause := k.b.now(), k.b.opts.PollInterval
 		if canWatch && ahead < frontClients {
 			_ = k.watch(ctx, watcher) // waiters see the store's errors in their own calls
@@ -73,7 +74,7 @@ func (k *key) follow(ctx context.Context) {
 			}
 			pause = task.Backoff(failures)
 			_ = k.poll(ctx)
-		} else if age >= pause*time.Duration(ahead+1) {
+		} else if due {
 			if failures++; k.poll(ctx) == nil {
 				failures = 0
 			} else {
@@ -84,22 +85,23 @@ func (k *key) follow(ctx context.Context) {
 	}
 }
 
-// place returns how many clients have a ticket before our first, and the age of the view.
-func (k *key) place() (ahead int, age time.Duration) {
+// place returns how many clients have a ticket before our first, and whether a poll is due.
+func (k *key) place() (ahead int, due bool) {
 	v, now := k.b.cachedView(k.name), k.b.now()
 	if v == nil {
-		return 0, 0
+		return 0, false
 	}
-	clients := make(map[string]bool)
+	clients, period := make(map[string]bool), time.Duration(math.MaxInt64)
 	for _, e := range v.Tickets {
 		if e.Client == k.b.id {
+			period = e.TTL / 3 // a hand-over lasts no longer than the TTL, and can reach many at once
 			break
 		}
 		if e.deadline > now {
 			clients[e.Client] = true
 		}
 	}
-	return len(clients), now - v.seen
+	return len(clients), now-v.seen >= min(period, k.b.opts.PollInterval*time.Duration(len(clients)+1))
 }
 
 func (k *key) watch(ctx context.Context, watcher Watcher) (err error) {

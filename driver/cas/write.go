@@ -23,7 +23,7 @@ type attempt struct {
 	at      time.Duration
 	results []result
 	writeID string
-	// rivals is how many other holders may write if a holder waits, and otherwise -1.
+	// rivals is how many other clients have grants if a holder waits, and otherwise -1.
 	rivals int
 	pause  time.Duration
 }
@@ -45,7 +45,7 @@ func (k *key) serve() {
 		switch {
 		case errors.Is(err, errPaused):
 			failed = a
-			k.sleep(a.pause + rand.N(a.pause))
+			k.sleep(a.pause + rand.N(a.pause/4+1))
 		case errors.Is(err, ErrConflict):
 			if failed = a; a.fresh {
 				losses++
@@ -127,7 +127,8 @@ func (k *key) try(a, failed *attempt) (err error) {
 			return err
 		}
 	}
-	if failed != nil && failed.writeID != "" && failed.writeID == v.Write { // a proxy or client repeated the write
+	if failed != nil && failed.writeID != "" && (failed.writeID == v.Write || slices.Contains(v.Earlier, failed.writeID)) {
+		// A proxy or client repeated the write, and reported the second result.
 		k.setCalls(a, failed.calls)
 		a.at, a.results = failed.at, failed.results
 		return nil
@@ -147,9 +148,12 @@ func (k *key) try(a, failed *attempt) (err error) {
 		case !write:
 			return nil
 		case s.pause() > 0:
+			if k.narrow(a, v.yields) {
+				continue
+			}
 			a.pause = s.pause()
 			return errPaused
-		case k.renewFirst(a):
+		case k.narrow(a, func(c *call) bool { return !c.renewal }): // renewals wait for no tokens
 		case v.version == "":
 			// The record must exist before its tokens are reserved. Otherwise another one
 			// could come and go in between, with higher tokens.
@@ -165,25 +169,24 @@ func (k *key) apply(a *attempt, v *view) *step {
 	s := k.b.newStep(k.name, v, k.spare)
 	a.at, a.results = s.now, make([]result, len(a.calls))
 	for i, c := range a.calls {
-		s.called, s.urgent = c.made, s.urgent || v.hasGrant(c.owner)
+		s.called, s.yields = c.made, s.yields || v.yields(c)
 		if a.results[i] = c.apply(s); c.enqueue {
 			a.asked[c.owner] = s.now
 		}
 	}
-	if s.urgent {
-		a.rivals = max(len(v.Grants)-1, 0)
+	if slices.ContainsFunc(a.calls, func(c *call) bool { return c.forced || v.hasGrant(c.owner) }) {
+		a.rivals = v.otherHolders(k.b.id)
 	}
 	return s
 }
 
-// renewFirst reduces an attempt to its renewals, which need no tokens and must not wait
-// for any. It reports whether that changed it.
-func (k *key) renewFirst(a *attempt) bool {
-	renewals := slices.DeleteFunc(slices.Clone(a.calls), func(c *call) bool { return !c.renewal })
-	if len(renewals) == 0 || len(renewals) == len(a.calls) {
+// narrow leaves some calls for a later attempt, unless that is all or none of them.
+func (k *key) narrow(a *attempt, later func(*call) bool) bool {
+	rest := slices.DeleteFunc(slices.Clone(a.calls), later)
+	if len(rest) == 0 || len(rest) == len(a.calls) {
 		return false
 	}
-	k.setCalls(a, renewals)
+	k.setCalls(a, rest)
 	return true
 }
 
@@ -219,14 +222,14 @@ func (k *key) put(ctx context.Context, from *view, next state, info driver.KeyIn
 }
 
 // backoff returns the sleep after an attempt that took this long lost to another write.
-// A holder gives way only to other holders.
+// A holder gives way only to a crowd of other holders. It must not sleep through a pause.
 func (k *key) backoff(a *attempt, losses int, took time.Duration) time.Duration {
 	k.b.mu.Lock()
 	k.conflicts++
 	k.b.mu.Unlock()
 	took, rounds := max(took, time.Millisecond), 1<<min(losses, 12)
 	if a.rivals >= 0 {
-		rounds = min(rounds, a.rivals)
+		rounds = min(rounds, a.rivals/4)
 	}
 	return rand.N(min(took*time.Duration(rounds), max(k.b.life/4, 2*took)) + 1)
 }

@@ -3,6 +3,7 @@ package cas_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -35,19 +36,30 @@ func TestWithdrawalVoidsDelayedWrite(t *testing.T) {
 
 func TestRepeatedWriteIsNoConflict(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		b := open(t, &conn{server: newServer(), onPut: func(w cas.Write, send func() (cas.Record, error)) (cas.Record, error) {
-			if w.Key != cas.FloorKey {
-				_, _ = send()
-			}
-			return send()
-		}}, cas.Options{})
-		cycle(t, b)
-		acquire(t, b, "k", "a", time.Minute)
-		if removed, err := b.ForceRelease(t.Context(), "k", 0); err != nil || len(removed) != 1 {
-			t.Errorf("ForceRelease: %v, %v", removed, err)
+	for _, call := range []string{"Release", "ForceRelease"} {
+		for _, writesBetween := range []int{0, 1, 16} {
+			t.Run(fmt.Sprint(call, "/", writesBetween), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					c := &conn{server: newServer()}
+					b, other := open(t, c, cas.Options{}), c.open(t)
+					lease := acquire(t, b, "k", "a", time.Minute)
+					c.onPut = func(_ cas.Write, send func() (cas.Record, error)) (cas.Record, error) {
+						c.onPut = nil
+						_, _ = send()
+						for range writesBetween {
+							acquire(t, other, "k", "next", time.Minute)
+						}
+						return send()
+					}
+					if call == "Release" {
+						release(t, b, lease)
+					} else if removed, err := b.ForceRelease(t.Context(), "k", 0); err != nil || len(removed) != 1 || removed[0].Owner != "a" {
+						t.Errorf("ForceRelease: %v, %v", removed, err)
+					}
+				})
+			})
 		}
-	})
+	}
 }
 
 // hanging makes one request hang.

@@ -47,9 +47,9 @@ var casMutants = []mutant{
 	{
 		name: "cas/waiters-never-pause",
 		file: "driver/cas/crowd.go",
-		old:  "if e.PauseUntil > 0 {",
-		new:  "if e.PauseUntil < 0 {",
-		pkg:  "./driver/cas", test: "^TestDistantHolderOutlastsBusyWaiter$",
+		old:  "if s.yields && e.PauseUntil > 0 {",
+		new:  "if s.yields && e.PauseUntil < 0 {",
+		pkg:  "./driver/cas", test: "^TestDistantHolderOutlastsBusyClient$",
 	},
 	{
 		name: "cas/sweep-trusts-clock-step",
