@@ -33,12 +33,11 @@ func (m *Manager) acquire(ctx context.Context, key string, ttl time.Duration, op
 		a.resize = opts.Resize && req.Limit > 1 && m.resizer != nil
 	}
 	l, err := a.acquire(ctx)
-	e := Event{Kind: EventAcquired, Key: key, Mode: req.Mode, Waited: a.queued, Duration: m.clock.now() - began, Err: err}
-	if err != nil {
-		e.Kind = EventAcquireFailed
-	} else {
-		e.Value, e.Token, e.Mode = l.Value, l.Token, l.Mode
+	e := Event{Kind: EventAcquireFailed, Key: key, Mode: req.Mode, Err: err}
+	if err == nil {
+		e = l.event(EventAcquired, 0)
 	}
+	e.Waited, e.Duration = a.queued, m.clock.now()-began
 	m.observeAcquire(ctx, l, e)
 	return l, err
 }

@@ -93,10 +93,11 @@ func (m *Manager) clean(ctx context.Context, left leftover) error {
 	err := m.releaseOnce(ctx, left.lease)
 	if l := left.lock; l != nil && err == nil {
 		m.mu.Lock()
-		defer m.mu.Unlock()
 		if !l.release.final {
 			l.release.finish(nil)
 		}
+		m.mu.Unlock()
+		m.observeLease(l.event(EventReleased, 0))
 	}
 	if lossOf(err, left.lease.Key, left.lease.Token) != nil {
 		return nil

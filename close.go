@@ -169,6 +169,7 @@ func (m *Manager) releaseEnded(ctx context.Context, g *grant) error {
 	if m.clock.now() >= expiry {
 		return nil // it has expired in the store
 	}
+	e := g.event(EventReleased, lease.Mode, lease.TTL)
 	if err == nil {
 		err = m.releaseOnce(ctx, lease)
 		// A pooled connection may have been closed while it was idle, and no cleaner runs
@@ -176,6 +177,10 @@ func (m *Manager) releaseEnded(ctx context.Context, g *grant) error {
 		if err != nil && ctx.Err() == nil && !permanent(err) && !errors.Is(err, ErrLost) && !errors.Is(err, context.DeadlineExceeded) {
 			err = m.releaseOnce(ctx, lease)
 		}
+	}
+	if err == nil {
+		e.Reason = ReasonClosed
+		m.observeLease(e)
 	}
 	if err != nil && lossOf(err, g.key, g.token) == nil {
 		return fmt.Errorf("release %q: %w", g.key, err)

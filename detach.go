@@ -19,7 +19,7 @@ func (m *Manager) Detach(ctx context.Context, lock *Lock) (Handle, error) {
 	if err != nil {
 		return Handle{}, m.wrap("release", keyOf(lock), err)
 	}
-	if err := m.detachFor(ctx, lock, ttl); err != nil {
+	if err := m.detachFor(ctx, lock, ttl, false); err != nil {
 		return Handle{}, err
 	}
 	return lock.Handle(), nil
@@ -41,7 +41,7 @@ func (m *Manager) ReleaseAfter(ctx context.Context, lock *Lock, d time.Duration)
 		return m.wrap("release", keyOf(lock), err)
 	}
 	if d >= ttl {
-		return m.detachFor(ctx, lock, d)
+		return m.detachFor(ctx, lock, d, true)
 	}
 	return m.wrap("release", lock.Key, m.replaceLease(ctx, lock, d))
 }
@@ -62,8 +62,9 @@ func (m *Manager) checkDetach(l *Lock) (time.Duration, error) {
 	return l.g.state.TTL(), nil
 }
 
-func (m *Manager) detachFor(ctx context.Context, l *Lock, ttl time.Duration) error {
-	if err := m.ExtendHandle(ctx, l.Handle(), ttl); err != nil {
+// detachFor leaves the lease in the store for ttl. With planned set, it is meant to expire.
+func (m *Manager) detachFor(ctx context.Context, l *Lock, ttl time.Duration, planned bool) error {
+	if err := m.extendHandle(ctx, l.Handle(), ttl); err != nil {
 		return err
 	}
 	m.mu.Lock()
@@ -78,7 +79,9 @@ func (m *Manager) detachFor(ctx context.Context, l *Lock, ttl time.Duration) err
 	l.g.endLock(l)
 	l.release.finish(nil)
 	m.mu.Unlock()
-	m.observe(l.event(EventReleased, m.clock.now()-l.since))
+	e := l.event(EventReleased, m.clock.now()-l.since)
+	e.Kept, e.Planned = ttl, planned
+	m.observe(e)
 	return nil
 }
 
@@ -108,7 +111,12 @@ func (m *Manager) replaceLease(ctx context.Context, l *Lock, d time.Duration) er
 	// From here on next may hold the key, so it is never withdrawn. Repeating the
 	// request confirms the hand-over.
 	for failures := 1; ; failures++ {
-		err := m.sendAcquire(ctx, next)
+		granted, err := m.sendAcquire(ctx, next)
+		if err == nil {
+			e := Handle{Key: l.Key, Value: next.Owner, Token: granted.Token, TTL: granted.TTL, Mode: l.Mode}.event(EventReleased)
+			e.Since, e.Permits, e.Kept, e.Planned = e.Time, next.Limit, d, true
+			m.observeLease(e)
+		}
 		if err == nil || permanent(err) || ctx.Err() != nil || failures > maxConfirmRetries {
 			return err
 		}
@@ -120,7 +128,7 @@ const maxConfirmRetries = 5
 
 // queueFirst succeeds if the request is granted or is at the head of the queue.
 func (m *Manager) queueFirst(ctx context.Context, req driver.Request) error {
-	err := m.sendAcquire(ctx, req)
+	_, err := m.sendAcquire(ctx, req)
 	held, queued := errors.AsType[*driver.HeldError](err)
 	switch {
 	case !queued:
@@ -131,9 +139,10 @@ func (m *Manager) queueFirst(ctx context.Context, req driver.Request) error {
 	return nil
 }
 
-func (m *Manager) sendAcquire(ctx context.Context, req driver.Request) error {
-	return m.callStore(ctx, "acquire", req.Key, func(ctx context.Context) error {
-		_, err := m.backend.Acquire(ctx, req)
+func (m *Manager) sendAcquire(ctx context.Context, req driver.Request) (granted driver.Lease, err error) {
+	err = m.callStore(ctx, "acquire", req.Key, func(ctx context.Context) (err error) {
+		granted, err = m.backend.Acquire(ctx, req)
 		return err
 	})
+	return granted, err
 }

@@ -51,6 +51,12 @@ func (m *Manager) downgrade(ctx context.Context, writer *Lock) (*Lock, error) {
 	if err = m.downgradeWithRetries(ctx, reader); err != nil {
 		loss, err := m.abandonDowngrade(ctx, reader, err)
 		ended.Err = err
+		m.mu.Lock()
+		ended.Nested = reader.g.state.Held()
+		if reader.release.inDoubt || loss != nil && loss.Reason == ReasonClosed {
+			ended.Kept = reader.g.remaining(reader.since)
+		}
+		m.mu.Unlock()
 		if loss != nil {
 			ended.Kind, ended.Reason, ended.Err = EventLost, loss.Reason, loss
 			if loss.Reason == ReasonGone || loss.Reason == ReasonTaken {
@@ -63,8 +69,11 @@ func (m *Manager) downgrade(ctx context.Context, writer *Lock) (*Lock, error) {
 		m.observe(ended)
 		return nil, err
 	}
+	ended.Nested = true
 	m.observe(ended)
-	m.observeAcquire(ctx, reader, reader.event(EventAcquired, m.clock.now()-began))
+	acquired := reader.event(EventAcquired, m.clock.now()-began)
+	acquired.Downgraded = true
+	m.observeAcquire(ctx, reader, acquired)
 	return reader, nil
 }
 

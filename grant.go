@@ -19,6 +19,7 @@ type grant struct {
 	value string
 	token int64
 	limit int
+	since time.Time // AcquiredAt of its first lock
 	owned *ownedKey // its entry in Manager.owned, or nil if it has no owner
 
 	mode     Mode
@@ -34,11 +35,25 @@ func (g *grant) storeLease() driver.Lease {
 	return driver.Lease{Key: g.key, Owner: g.value, Token: g.token, TTL: g.state.TTL(), Mode: g.mode}
 }
 
+// event returns an event about the grant. It does not need the mutex.
+func (g *grant) event(kind EventKind, mode Mode, ttl time.Duration) Event {
+	return Event{
+		Kind: kind, Key: g.key, Value: g.value, Token: g.token, Mode: mode,
+		Time: time.Now(), Since: g.since, TTL: ttl, Permits: g.limit,
+	}
+}
+
+// remaining returns for how long the store may keep the lease without a renewal. The result is positive.
+func (g *grant) remaining(now instant) time.Duration { return max(g.state.StoreExpiry()-now, 1) }
+
 // newLock adds a lock to the grant.
 func (g *grant) newLock(now instant) *Lock {
 	l := &Lock{
 		Key: g.key, Value: g.value, Token: g.token, TTL: g.state.TTL(), Mode: g.mode, AcquiredAt: time.Now(),
-		g: g, since: now, done: make(chan struct{}),
+		g: g, since: now, nested: !g.since.IsZero(), done: make(chan struct{}),
+	}
+	if !l.nested {
+		g.since = l.AcquiredAt
 	}
 	g.locks = append(g.locks, l)
 	return l
@@ -115,6 +130,10 @@ func (g *grant) signalLoss(reason LostReason, cause error) {
 		if !l.provisional {
 			e := l.event(EventLost, now-l.since)
 			e.Reason, e.Err = reason, err
+			e.Time = e.Time.Add(-max(now-l.finalDeadline, 0)) // a paused process notices late
+			if reason == ReasonClosed {
+				e.Kept, e.Planned = g.remaining(now), g.shutdown.keep
+			}
 			m.report(e)
 		}
 	}

@@ -61,10 +61,24 @@ func (h Handle) lease() driver.Lease {
 	return driver.Lease{Key: h.Key, Owner: h.Value, Token: h.Token, TTL: h.TTL, Mode: h.Mode}
 }
 
+func (h Handle) event(kind EventKind) Event {
+	return Event{Kind: kind, Key: h.Key, Value: h.Value, Token: h.Token, Mode: h.Mode, Time: time.Now(), TTL: h.TTL}
+}
+
 // ExtendHandle makes a lock last for at least ttl from now. It never shortens
 // the lock. If the lock is no longer held, the error matches [ErrLost]. It sends
 // one request; after [ErrIndeterminate] it may be called again.
 func (m *Manager) ExtendHandle(ctx context.Context, h Handle, ttl time.Duration) error {
+	err := m.extendHandle(ctx, h, ttl)
+	if err == nil {
+		e := h.event(EventExtended)
+		e.Kept = max(ttl, m.props.MinTTL)
+		m.observeLease(e)
+	}
+	return err
+}
+
+func (m *Manager) extendHandle(ctx context.Context, h Handle, ttl time.Duration) error {
 	if err := checkTTL(ttl); err != nil {
 		return m.wrap("extend", h.Key, err)
 	}
@@ -79,9 +93,14 @@ func (m *Manager) ExtendHandle(ctx context.Context, h Handle, ttl time.Duration)
 // ReleaseHandle releases a lock. If it has expired or was already released, the
 // error matches [ErrLost], and no other holder is affected.
 func (m *Manager) ReleaseHandle(ctx context.Context, h Handle) error {
-	return m.wrap("release", h.Key, m.callWithHandle(ctx, "release", h, func(ctx context.Context) error {
+	e := h.event(EventReleased)
+	err := m.callWithHandle(ctx, "release", h, func(ctx context.Context) error {
 		return m.backend.Release(ctx, h.lease())
-	}))
+	})
+	if err == nil { // a loss does not say when or how the lease ended
+		m.observeLease(e)
+	}
+	return m.wrap("release", h.Key, err)
 }
 
 func (m *Manager) callWithHandle(ctx context.Context, op string, h Handle, call func(context.Context) error) error {

@@ -39,9 +39,10 @@ type Lock struct {
 	// AcquiredAt is the local time at which the lock was acquired.
 	AcquiredAt time.Time
 
-	g     *grant
-	since instant
-	done  chan struct{}
+	g      *grant
+	since  instant
+	nested bool // it is not the grant's first lock
+	done   chan struct{}
 
 	// Manager.mu guards these fields.
 	err           error // why the lock has ended; nil while it is held
@@ -70,7 +71,9 @@ func (l *Lock) end(err error, lost bool) {
 
 // event returns an event about the lock.
 func (l *Lock) event(kind EventKind, d time.Duration) Event {
-	return Event{Kind: kind, Key: l.Key, Value: l.Value, Token: l.Token, Mode: l.Mode, Duration: d}
+	e := l.g.event(kind, l.Mode, l.TTL)
+	e.Duration, e.Nested = d, l.nested && kind == EventAcquired
+	return e
 }
 
 // check ends the lock if its deadline has passed. The lock's methods call it

@@ -346,7 +346,7 @@ func (m *Manager) forceRelease(ctx context.Context, key string, token int64) ([]
 		return err
 	})
 	for _, h := range removed {
-		m.observe(Event{Kind: EventForced, Key: key, Value: h.Owner, Token: h.Token, Mode: h.Mode})
+		m.observe(Event{Kind: EventForced, Key: key, Value: h.Owner, Token: h.Token, Mode: h.Mode, Time: time.Now()})
 	}
 	return removed, err
 }

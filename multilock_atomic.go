@@ -70,9 +70,7 @@ func (m *Manager) acquireAtomically(ctx context.Context, keys []string, ttl time
 		return nil, true, m.wrap(op, failed, err)
 	}
 	for _, l := range locks {
-		m.observeAcquire(ctx, l, Event{
-			Kind: EventAcquired, Key: l.Key, Value: l.Value, Token: l.Token, Mode: l.Mode, Duration: m.clock.now() - a.began,
-		})
+		m.observeAcquire(ctx, l, l.event(EventAcquired, m.clock.now()-a.began))
 	}
 	return locks, true, nil
 }

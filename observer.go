@@ -64,6 +64,22 @@ type Event struct {
 	Margin   time.Duration
 	Reason   LostReason
 	Err      error
+
+	// The fields below are set in the events that have a Value.
+
+	// Time is when it happened, and Since when the store granted the lease, if that is known.
+	Time, Since time.Time
+	// TTL is the lease's time to live, and Permits the key's limit: 1 unless it is a semaphore.
+	TTL     time.Duration
+	Permits int
+	// Nested is set if the lease neither starts nor ends with this lock: after re-entry,
+	// and for both locks of a downgrade. Downgraded marks the latter's EventAcquired.
+	Nested, Downgraded bool
+	// Kept is for how long after Time the store may keep the lease of a lock that has ended:
+	// after Detach, ReleaseAfter, Close or a failed release. Planned is set if the lease is
+	// meant to expire then.
+	Kept    time.Duration
+	Planned bool
 }
 
 // Observer receives the events of a [Manager], for metrics, traces and logs. Set it
@@ -106,6 +122,35 @@ func (all observers) Observe(e Event) {
 func observe(o Observer, e Event) {
 	defer func() { _ = recover() }()
 	o.Observe(e)
+}
+
+// LeaseObserver is an [Observer] that also follows a lease in the store when no [Lock]
+// stands for it.
+type LeaseObserver interface {
+	Observer
+	// ObserveLease reports EventReleased, EventLost or EventExtended: for a [Handle], for
+	// the releases of Close, for a failed release that succeeds later, and for the lease
+	// that [Manager.ReleaseAfter] leaves. It can precede the event of the lock itself.
+	ObserveLease(Event)
+}
+
+func (all observers) ObserveLease(e Event) {
+	for _, o := range all {
+		observeLease(o, e)
+	}
+}
+
+// observeLease reports an event of a lease in the caller's goroutine.
+func (m *Manager) observeLease(e Event) {
+	e.Backend = m.props.Name
+	observeLease(m.cfg.Observer, e)
+}
+
+func observeLease(o Observer, e Event) {
+	defer func() { _ = recover() }()
+	if l, ok := o.(LeaseObserver); ok {
+		l.ObserveLease(e)
+	}
 }
 
 // AcquireObserver is an [Observer] that needs the caller's context, such as a tracer.

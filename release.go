@@ -63,12 +63,13 @@ func (m *Manager) release(ctx context.Context, l *Lock) error {
 	last := l.g.endLock(l)
 	m.mu.Unlock()
 
+	e := l.event(EventReleased, now-l.since)
+	e.Nested = !last
 	var loss *LostError
 	var err error
 	if last {
 		loss, err = m.releaseGrant(ctx, l)
 	}
-	e := l.event(EventReleased, now-l.since)
 	if loss != nil {
 		err = loss
 		e.Kind, e.Reason = EventLost, loss.Reason
@@ -83,12 +84,16 @@ func (m *Manager) release(ctx context.Context, l *Lock) error {
 		if last {
 			m.wakeFirstPoller(l.Key)
 		}
+	} else {
+		e.Kept = l.g.remaining(now)
 	}
 	first := !l.release.reported && !l.provisional
 	l.release.reported = true
 	m.mu.Unlock()
 	if first {
 		m.observe(e)
+	} else if last {
+		m.observeLease(e)
 	}
 	return err
 }

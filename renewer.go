@@ -126,7 +126,8 @@ func (r *renewer) applyResult(g *grant, result *driver.Renewal, sent, now instan
 		return
 	}
 
-	event := Event{Kind: EventExtended, Key: g.key, Value: g.value, Token: g.token, Mode: g.mode, Margin: margin, Err: err}
+	event := g.event(EventExtended, g.mode, g.state.TTL())
+	event.Margin, event.Err = margin, err
 	g.request.lastErr, g.request.isolated = err, false
 	if err != nil {
 		event.Kind = EventExtendFailed

@@ -21,6 +21,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/urltext"
 )
 
 // ErrFile reports that a certificate, key or secret file named by a URL or by
@@ -111,7 +112,7 @@ func Parse(url string, env Env) (*Store, error) {
 	if env == nil {
 		env = os.LookupEnv
 	}
-	scheme, url, err := normalize(url, env)
+	scheme, url, err := urltext.Normalize(url, env)
 	if err != nil {
 		return nil, invalidError{err}
 	}

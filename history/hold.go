@@ -44,7 +44,14 @@ type Hold struct {
 	// Start and End are by the wall clock of whoever recorded them. End is zero while the
 	// outcome is Held. For Unknown, it is the last time that the hold was known to last.
 	Start, End time.Time
-	Outcome    Outcome
+	// StartUnknown reports that only the end was recorded. Start then equals End.
+	StartUnknown bool
+	// Expires is set for a hold that nobody renews, such as a detached one. Unless its end is
+	// recorded, it is presumed to expire then.
+	Expires time.Time
+	// Planned reports that the holder meant the lease to expire, as after a minimum hold.
+	Planned bool
+	Outcome Outcome
 	// Presumed reports that nobody saw the end: Outcome and End follow from the TTL and the
 	// holder's last sign of life.
 	Presumed bool
@@ -55,3 +62,15 @@ type Hold struct {
 	// ExitStatus is that of the command that dlm run started, or nil.
 	ExitStatus *int
 }
+
+// Abnormal reports whether the outcome is abnormal, and is not a planned expiry.
+func (h Hold) Abnormal() bool { return h.Outcome.Abnormal() && (!h.Planned || h.Outcome != Expired) }
+
+// ID identifies a hold.
+type ID struct {
+	Key   string
+	Token int64
+	Owner string
+}
+
+func (h Hold) id() ID { return ID{h.Key, h.Token, h.Owner} }

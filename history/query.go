@@ -2,6 +2,8 @@ package history
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"time"
 )
 
@@ -29,12 +31,26 @@ type Query struct {
 	// Since and Until select the holds that lasted for any part of that period, both ends
 	// included. Equal values select an instant.
 	Since, Until time.Time
-	// Lost selects the holds whose outcome is [Outcome.Abnormal].
+	// Lost selects the holds that are [Hold.Abnormal].
 	Lost bool
 	// Limit bounds the holds of a page. Zero means [DefaultLimit].
 	Limit int
 	// After is the [Page.Next] of the previous page.
 	After string
+}
+
+// Validate returns an error that matches dlm.ErrInvalid if no journal can answer the query.
+func (q Query) Validate() error {
+	switch {
+	case q.Limit < 0 || q.Limit > MaxLimit:
+		return invalidError{fmt.Errorf("the limit is %d, must be between 1 and %d", q.Limit, MaxLimit)}
+	case !q.Until.IsZero() && q.Since.After(q.Until):
+		return invalidError{errors.New("the period ends before it starts")}
+	case q.After != "":
+		_, err := ParseCursor(q.After)
+		return err
+	}
+	return nil
 }
 
 // Page is a part of the result of a query.

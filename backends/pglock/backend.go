@@ -89,7 +89,7 @@ func New(pool *pgxpool.Pool, opts *Options) (*Backend, error) {
 	return b, nil
 }
 
-// newOwning is [New] for a pool from newPrivatePool that nothing else uses.
+// newOwning is [New] for a pool from pgurl.NewPool that nothing else uses.
 func newOwning(pool *pgxpool.Pool, opts *Options) (*Backend, error) {
 	b, err := New(pool, opts)
 	if err != nil {

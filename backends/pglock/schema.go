@@ -11,6 +11,7 @@ import (
 
 	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pgurl"
 )
 
 // SchemaVersion is the version of the tables and functions that this package uses.
@@ -88,8 +89,8 @@ func (b *backend) applySchema(ctx context.Context, text string, lockTimeout time
 		return err
 	}
 	defer c.release()
-	err = c.script(ctx, "begin isolation level read committed; select pg_advisory_xact_lock("+pgsql.Int(lockNumber("dlm schema"))+
-		"); set local lock_timeout = "+pgsql.Int(lockTimeout.Milliseconds())+";"+text+"; commit")
+	err = c.script(ctx, "begin isolation level read committed; "+pgurl.LockSchemaSQL+
+		"; set local lock_timeout = "+pgsql.Int(lockTimeout.Milliseconds())+";"+text+"; commit")
 	if err == nil {
 		return nil
 	}

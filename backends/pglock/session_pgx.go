@@ -14,6 +14,7 @@ import (
 	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pgurl"
 )
 
 // maxRenewalConns lets renewals go on while one batch waits for a locked row.
@@ -76,13 +77,13 @@ func (p *sidePool) open() (*pgxPool, error) {
 	config := p.application.Config()
 	config.MinConns, config.MinIdleConns, config.MaxConns = 0, 0, p.size
 	config.ConnConfig.ConnectTimeout = cmp.Or(config.ConnConfig.ConnectTimeout, pgsql.ConnectTimeout)
-	pool, err := newPrivatePool(context.Background(), config)
+	pool, err := pgurl.NewPool(context.Background(), config)
 	if err != nil {
 		return nil, err
 	}
 	if !p.tasks.Go(func() {
 		<-p.tasks.Context().Done()
-		closePool(pool)
+		pgurl.ClosePool(pool)
 	}) {
 		pool.Close()
 	}
@@ -117,32 +118,6 @@ func (p *sidePool) usage() poolUsage {
 		return pool.usage()
 	}
 	return poolUsage{}
-}
-
-// newPrivatePool returns a pool in which a dead connection frees its place at once.
-// pgx would first wait for the server to close it.
-func newPrivatePool(ctx context.Context, config *pgxpool.Config) (*pgxpool.Pool, error) {
-	beforeClose := config.BeforeClose
-	config.BeforeClose = func(c *pgx.Conn) {
-		if beforeClose != nil {
-			beforeClose(c)
-		}
-		if c.IsClosed() {
-			_ = c.PgConn().Conn().Close() // it may be closed already
-		}
-	}
-	return pgxpool.NewWithConfig(ctx, config)
-}
-
-// closePool waits only briefly, because pgx takes many seconds to give up an
-// unresponsive server.
-func closePool(pool *pgxpool.Pool) {
-	closing, cancel := context.WithTimeout(context.Background(), pgsql.CloseTimeout)
-	go func() {
-		defer cancel()
-		pool.Close()
-	}()
-	<-closing.Done()
 }
 
 // pgxConn is a [conn] without its release.

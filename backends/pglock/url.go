@@ -2,24 +2,17 @@ package pglock
 
 import (
 	"context"
-	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/pgurl"
 	"github.com/go-dlm/dlm/internal/storeurl"
 )
 
 func init() { dlmurl.Register(parseURL, "postgres", "postgresql") }
-
-// urlParams are dlm's own parameters. All others go to pgx.
-var urlParams = []string{
-	"schema", "prefix", "mode", "create_schema", "pgbouncer", "password_file",
-	"liveness_window", "keep_tokens", "poll_interval", "session_timeout",
-}
 
 // postgresURL is a parsed URL or libpq key=value string.
 type postgresURL struct {
@@ -34,7 +27,7 @@ func parseURL(text string, env dlmurl.Env) (*dlmurl.Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	store := &dlmurl.Store{Name: "postgres", Addrs: urlAddrs(p.pool.ConnConfig), NegotiatesTLS: true, Schema: p, Open: p.open}
+	store := &dlmurl.Store{Name: "postgres", Addrs: pgurl.Addrs(p.pool.ConnConfig), NegotiatesTLS: true, Schema: p, Open: p.open}
 	if p.create {
 		store.Notes = []driver.Finding{{
 			Check:  "create_schema",
@@ -45,33 +38,18 @@ func parseURL(text string, env dlmurl.Env) (*dlmurl.Store, error) {
 }
 
 func newPostgresURL(text string, env dlmurl.Env) (*postgresURL, error) {
-	pool, u, err := splitConnString(text, env)
+	pool, u, err := pgurl.Parse(text, env)
 	if err != nil {
 		return nil, err
 	}
 	p := &postgresURL{pool: pool, create: u.Bool("create_schema")}
-	if pool.ConnConfig.Database == "" {
-		// libpq would fall back to the user name, giving each user different locks.
-		u.Failf("the name of the database is missing; write postgres://HOST/DATABASE or set PGDATABASE")
-	}
-	if u.Params.Has("password_file") {
-		reloadPassword(pool, u.SecretSource("password"))
-	}
-	p.opts.Schema, p.opts.Prefix = urlIdentifier(u, "schema", 63), urlIdentifier(u, "prefix", 32)
+	p.opts.Schema, p.opts.Prefix = pgurl.Names(u)
 	p.takeMode(u)
 	// Table mode detects a pooler by itself.
 	if u.Bool("pgbouncer") && p.advisory != nil {
 		u.Failf("mode=advisory needs its own session and cannot be combined with pgbouncer=true; connect directly")
 	}
 	return p, u.Finish()
-}
-
-func urlIdentifier(u *storeurl.URL, name string, maxLen int) string {
-	value, _ := u.Take(name)
-	if len(value) > maxLen || !utf8.ValidString(value) || strings.ContainsRune(value, 0) {
-		u.Failf("parameter %s is %q, must be up to %d bytes of UTF-8", name, value, maxLen)
-	}
-	return value
 }
 
 func (p *postgresURL) takeMode(u *storeurl.URL) {
@@ -97,13 +75,13 @@ func (p *postgresURL) takeMode(u *storeurl.URL) {
 }
 
 func (p *postgresURL) open(ctx context.Context) (driver.Backend, error) {
-	pool, err := newPrivatePool(context.WithoutCancel(ctx), p.pool.Copy())
+	pool, err := pgurl.NewPool(context.WithoutCancel(ctx), p.pool.Copy())
 	if err != nil {
 		return nil, err
 	}
 	b, err := p.newBackend(ctx, pool)
 	return storeurl.Adopt(b, err, func() error {
-		closePool(pool)
+		pgurl.ClosePool(pool)
 		return nil
 	})
 }

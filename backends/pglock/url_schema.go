@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
+	"github.com/go-dlm/dlm/internal/pgurl"
 )
 
 // SQL implements dlmurl.Schema.
@@ -42,7 +42,7 @@ func (p *postgresURL) Apply(ctx context.Context, roles ...string) error {
 	}
 	if grants != "" {
 		// Concurrent GRANTs on one object fail.
-		if _, err := pool.Exec(ctx, "select pg_advisory_xact_lock("+pgsql.Int(lockNumber("dlm schema"))+");"+grants); err != nil {
+		if _, err := pool.Exec(ctx, pgurl.LockSchemaSQL+";"+grants); err != nil {
 			return fmt.Errorf("the tables exist, but granting permissions failed: %w", err)
 		}
 	}

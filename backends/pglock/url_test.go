@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/go-dlm/dlm/internal/pgurl"
 )
 
 func TestURLConfig(t *testing.T) {
@@ -36,7 +38,7 @@ func TestURLConfig(t *testing.T) {
 			continue
 		}
 		c := p.pool.ConnConfig
-		got := fmt.Sprintf("%v|%s|%s|%s|%d|%s", urlAddrs(c), c.Database, c.Password, p.opts.Schema, p.pool.MaxConns, c.RuntimeParams["options"])
+		got := fmt.Sprintf("%v|%s|%s|%s|%d|%s", pgurl.Addrs(c), c.Database, c.Password, p.opts.Schema, p.pool.MaxConns, c.RuntimeParams["options"])
 		if got != want {
 			t.Errorf("%s: got %s, want %s", text, got, want)
 		}

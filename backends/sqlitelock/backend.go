@@ -79,11 +79,7 @@ func open(ctx context.Context, path string, opts *Options, clock clock) (*Backen
 	if err != nil {
 		return nil, err
 	}
-	group, err := lookupGroup(opts)
-	if err != nil {
-		return nil, err
-	}
-	path, file, err := prepare(path, group)
+	path, file, err := prepare(path, opts)
 	if err != nil {
 		return nil, err
 	}

@@ -1,4 +1,6 @@
 package sqlitelock
 
+import "github.com/go-dlm/dlm/internal/sqlitefile"
+
 // RemoteTypes are the file systems that are refused.
-var RemoteTypes = remoteTypes
+var RemoteTypes = sqlitefile.RemoteTypes

@@ -17,10 +17,10 @@ var storeClients = []struct {
 }{
 	{"github.com/redis/go-redis", []string{"backends/redislock", "fence/redisfence", "internal/redisclient"}},
 	{"go.etcd.io/etcd", []string{"backends/etcdlock"}},
-	{"github.com/jackc/pgx", []string{"backends/pglock", "fence/pgxfence"}},
+	{"github.com/jackc/pgx", []string{"backends/pglock", "fence/pgxfence", "history/pgjournal", "internal/pgurl"}},
 	{"github.com/go-zookeeper/zk", []string{"backends/zklock"}},
 	{"github.com/hashicorp/consul", []string{"backends/consullock"}},
-	{"modernc.org/sqlite", []string{"backends/sqlitelock"}},
+	{"modernc.org/sqlite", []string{"backends/sqlitelock", "history/sqlitejournal"}},
 	{"github.com/hashicorp/raft", []string{"backends/raftlock", "internal/daemon"}},
 }
 

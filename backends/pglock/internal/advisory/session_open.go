@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
+	"github.com/go-dlm/dlm/internal/pgurl"
 )
 
 const (
@@ -182,6 +183,6 @@ func keepAlive(conn net.Conn, timeout time.Duration) {
 		_ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{
 			Enable: true, Idle: max(time.Second, timeout/4), Interval: max(time.Second, timeout/16), Count: 4,
 		})
-		pgsql.SetUserTimeout(tcp, timeout/2)
+		pgurl.SetUserTimeout(tcp, timeout/2)
 	}
 }

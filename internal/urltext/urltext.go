@@ -1,14 +1,15 @@
-package dlmurl
+// Package urltext turns what users type for a store or a journal into a URL.
+package urltext
 
 import (
-	"cmp"
 	"errors"
-	"fmt"
 	"net/url"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"unicode"
+
+	"github.com/go-dlm/dlm/internal/setting"
 )
 
 var (
@@ -19,9 +20,9 @@ var (
 	hostPortPattern   = regexp.MustCompile(`^[\w.-]+:\d+($|[,/])`)
 )
 
-// normalize returns the scheme that handles text, and the text to give to its
+// Normalize returns the scheme that handles text, and the text to give to its
 // parser.
-func normalize(text string, env Env) (scheme, normalized string, err error) {
+func Normalize(text string, env setting.Env) (scheme, normalized string, err error) {
 	text = trim(text)
 	switch {
 	case text == "":
@@ -36,13 +37,14 @@ func normalize(text string, env Env) (scheme, normalized string, err error) {
 	}
 	match := schemePattern.FindStringSubmatch(text)
 	if match == nil || hostPortPattern.MatchString(text) {
-		return "", "", errNoScheme
+		return "", "", ErrNoScheme
 	}
 	scheme = strings.ToLower(match[1])
 	return scheme, scheme + text[len(scheme):], nil
 }
 
-var errNoScheme = errors.New("the URL has no scheme; write redis://HOST:PORT, postgres://HOST:PORT/DATABASE, " +
+// ErrNoScheme reports text that is neither a URL nor a path.
+var ErrNoScheme = errors.New("the URL has no scheme; write redis://HOST:PORT, postgres://HOST:PORT/DATABASE, " +
 	"etcd://HOST:PORT, consul://HOST:PORT or zk://HOST:PORT, or the absolute path of a file")
 
 // trim removes what environment files and copying leave around a URL. Left in
@@ -68,10 +70,10 @@ func unquote(text string) (string, bool) {
 }
 
 // fileURL turns a plain path into a sqlite URL.
-func fileURL(path string, env Env) (string, error) {
+func fileURL(path string, env setting.Env) (string, error) {
 	switch {
 	case strings.HasPrefix(path, "//"):
-		return "", errNoScheme
+		return "", ErrNoScheme
 	case strings.Contains(path, "?"):
 		return "", errors.New("a plain path takes no parameters; write sqlite:///PATH?NAME=VALUE")
 	case strings.HasSuffix(path, ".sock"), strings.Contains(path, ".s.PGSQL."):
@@ -92,27 +94,4 @@ func fileURL(path string, env Env) (string, error) {
 		return "", errors.New("the path names a directory; add a file name such as locks.db")
 	}
 	return (&url.URL{Scheme: "sqlite", Path: abs}).String(), nil
-}
-
-// unknownScheme explains what to write in place of an unregistered scheme.
-func unknownScheme(scheme, text string) error {
-	switch scheme {
-	case "http", "tcp", "grpc":
-		return fmt.Errorf("%s:// does not identify the store; write etcd://, consul://, redis:// or dlm:// instead", scheme)
-	case "https":
-		return errors.New("https:// does not identify the store; write etcds://, consuls:// or dlms:// instead")
-	case "file", "sqlite3":
-		return errors.New("write sqlite:///PATH, or the plain path")
-	case "jdbc":
-		return errors.New("remove jdbc: from the start of the URL")
-	case "redis", "rediss", "postgres", "postgresql", "etcd", "etcds", "consul", "consuls", "zk", "zks", "sqlite":
-		return fmt.Errorf("this program was built without %s://; import its package from github.com/go-dlm/dlm/backends", scheme)
-	}
-	if !strings.HasPrefix(text, scheme+"://") {
-		return errNoScheme
-	}
-	if name, driver, ok := strings.Cut(scheme, "+"); ok && strings.HasPrefix(name, "postgres") { // as in SQLAlchemy
-		return fmt.Errorf("remove +%s from the scheme", driver)
-	}
-	return fmt.Errorf("unknown scheme %q, must be one of: %s", scheme, cmp.Or(strings.Join(Schemes(), ", "), "(no backend is imported)"))
 }

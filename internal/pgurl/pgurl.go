@@ -1,4 +1,5 @@
-package pglock
+// Package pgurl turns the PostgreSQL URL of a store or a journal into a configuration of pgx.
+package pgurl
 
 import (
 	"cmp"
@@ -9,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -20,14 +22,50 @@ import (
 )
 
 const (
-	urlConnectTimeout = 3 * time.Second
-	urlMaxConns       = 8
+	connectTimeout = 3 * time.Second
+	maxConns       = 8
 )
 
-// splitConnString separates pgx's configuration from dlm's parameters.
-func splitConnString(text string, env dlmurl.Env) (*pgxpool.Config, *storeurl.URL, error) {
+// StoreParams are the parameters of a lock store. All others go to pgx.
+var StoreParams = []string{
+	"schema", "prefix", "mode", "create_schema", "pgbouncer", "password_file",
+	"liveness_window", "keep_tokens", "poll_interval", "session_timeout",
+}
+
+// Parse parses a URL or a libpq key=value string. It leaves [StoreParams] and the extra
+// parameters in the returned URL, except for password_file.
+func Parse(text string, env dlmurl.Env, extra ...string) (*pgxpool.Config, *storeurl.URL, error) {
+	pool, u, err := splitConnString(text, env, slices.Concat(StoreParams, extra))
+	if err != nil {
+		return nil, nil, err
+	}
+	if pool.ConnConfig.Database == "" {
+		// libpq would fall back to the user name, giving each user different locks.
+		u.Failf("the name of the database is missing; write postgres://HOST/DATABASE or set PGDATABASE")
+	}
+	if u.Params.Has("password_file") {
+		reloadPassword(pool, u.SecretSource("password"))
+	}
+	return pool, u, nil
+}
+
+// Names takes the parameters that name the tables.
+func Names(u *storeurl.URL) (schema, prefix string) {
+	return identifier(u, "schema", 63), identifier(u, "prefix", 32)
+}
+
+func identifier(u *storeurl.URL, name string, maxLen int) string {
+	value, _ := u.Take(name)
+	if len(value) > maxLen || !utf8.ValidString(value) || strings.ContainsRune(value, 0) {
+		u.Failf("parameter %s is %q, must be up to %d bytes of UTF-8", name, value, maxLen)
+	}
+	return value
+}
+
+// splitConnString separates pgx's configuration from dlm's own parameters.
+func splitConnString(text string, env dlmurl.Env, own []string) (*pgxpool.Config, *storeurl.URL, error) {
 	if !strings.HasPrefix(text, "postgres:") && !strings.HasPrefix(text, "postgresql:") {
-		return splitKeywords(text, env)
+		return splitKeywords(text, env, own)
 	}
 	u, err := storeurl.Parse(text, env)
 	if err != nil {
@@ -40,7 +78,7 @@ func splitConnString(text string, env dlmurl.Env) (*pgxpool.Config, *storeurl.UR
 	if u.Params.Has("sslmode") && u.Params.Get("sslmode") == "" {
 		u.Failf("parameter sslmode is empty") // pgx would allow plaintext
 	}
-	text = pgxURL(u)
+	text = pgxURL(u, own)
 	pool, err := parsePoolConfig(text)
 	if u.Check(err); err == nil {
 		reloadFiles(pool, text)
@@ -50,7 +88,7 @@ func splitConnString(text string, env dlmurl.Env) (*pgxpool.Config, *storeurl.UR
 
 // splitKeywords lets pgx parse a key=value string. It files keys that it does
 // not know, which include dlm's, as server settings.
-func splitKeywords(text string, env dlmurl.Env) (*pgxpool.Config, *storeurl.URL, error) {
+func splitKeywords(text string, env dlmurl.Env, own []string) (*pgxpool.Config, *storeurl.URL, error) {
 	pool, err := parsePoolConfig(text)
 	if err != nil {
 		return nil, nil, err
@@ -60,7 +98,7 @@ func splitKeywords(text string, env dlmurl.Env) (*pgxpool.Config, *storeurl.URL,
 		return nil, nil, errors.New("separate key=value pairs with spaces, not semicolons")
 	}
 	params := url.Values{}
-	for _, name := range urlParams {
+	for _, name := range own {
 		if value, ok := conn.RuntimeParams[name]; ok {
 			params.Set(name, value)
 			delete(conn.RuntimeParams, name)
@@ -71,12 +109,12 @@ func splitKeywords(text string, env dlmurl.Env) (*pgxpool.Config, *storeurl.URL,
 }
 
 // pgxURL takes pgx's parameters from u and returns a strictly encoded URL.
-func pgxURL(u *storeurl.URL) string {
+func pgxURL(u *storeurl.URL, own []string) string {
 	var query []string
 	for pair := range strings.SplitSeq(u.RawQuery, "&") {
 		rawName, rawValue, _ := strings.Cut(pair, "=")
 		name, _ := url.QueryUnescape(rawName) // storeurl.Parse has checked the encoding
-		if pair == "" || slices.Contains(urlParams, name) {
+		if pair == "" || slices.Contains(own, name) {
 			continue
 		}
 		// libpq reads + literally. Only in options does it stand for a space.
@@ -108,10 +146,10 @@ func parsePoolConfig(text string) (*pgxpool.Config, error) {
 		return nil, withoutConnString(err)
 	}
 	if !strings.Contains(text, "pool_max_conns") {
-		pool.MaxConns = urlMaxConns
+		pool.MaxConns = maxConns
 	}
 	conn := pool.ConnConfig
-	conn.ConnectTimeout = cmp.Or(conn.ConnectTimeout, urlConnectTimeout)
+	conn.ConnectTimeout = cmp.Or(conn.ConnectTimeout, connectTimeout)
 	return pool, applyClientParams(&conn.Config)
 }
 
@@ -136,7 +174,8 @@ func withoutConnString(err error) error {
 	return errors.New(text)
 }
 
-func urlAddrs(config *pgx.ConnConfig) []string {
+// Addrs returns the servers of a configuration.
+func Addrs(config *pgx.ConnConfig) []string {
 	var addrs []string
 	for _, target := range targets(&config.Config) {
 		_, addr := pgconn.NetworkAddress(target.Host, target.Port)

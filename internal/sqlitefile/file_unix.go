@@ -1,6 +1,6 @@
 //go:build linux || darwin
 
-package sqlitelock
+package sqlitefile
 
 import (
 	"os"

@@ -1,4 +1,4 @@
-package sqlitelock
+package sqlitefile
 
 import "golang.org/x/sys/unix"
 

@@ -1,4 +1,4 @@
-package pglock
+package pgurl
 
 import (
 	"cmp"
@@ -17,7 +17,6 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
 	"github.com/go-dlm/dlm/internal/storeurl"
 )
 
@@ -117,7 +116,7 @@ func takeTCPOptions(u *storeurl.URL, config *pgconn.Config) {
 		conn, err := dial(ctx, network, addr)
 		if tcp, ok := conn.(*net.TCPConn); ok {
 			_ = tcp.SetKeepAliveConfig(keepAlive) // some systems lack some options
-			pgsql.SetUserTimeout(tcp, time.Duration(millis)*time.Millisecond)
+			SetUserTimeout(tcp, time.Duration(millis)*time.Millisecond)
 		}
 		return conn, err
 	}

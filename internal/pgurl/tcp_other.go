@@ -1,6 +1,6 @@
 //go:build !linux
 
-package pgsql
+package pgurl
 
 import (
 	"net"

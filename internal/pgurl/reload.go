@@ -1,4 +1,4 @@
-package pglock
+package pgurl
 
 import (
 	"cmp"
@@ -53,7 +53,7 @@ func reloadPassword(pool *pgxpool.Config, password func() string) {
 }
 
 func sameDatabase(a, b *pgx.ConnConfig) bool {
-	return a.Database == b.Database && slices.Equal(urlAddrs(a), urlAddrs(b))
+	return a.Database == b.Database && slices.Equal(Addrs(a), Addrs(b))
 }
 
 // readsStream reports whether one of the files is a pipe or a terminal, which can be read only once.

@@ -1,10 +1,10 @@
-package sqlitelock
+package sqlitefile
 
 import "golang.org/x/sys/unix"
 
-// remoteTypes are the file systems that several machines can have mounted at
+// RemoteTypes are the file systems that several machines can have mounted at
 // once. Nobody can say what lies behind FUSE and 9p, so they count as such.
-var remoteTypes = map[uint32]string{
+var RemoteTypes = map[uint32]string{
 	unix.NFS_SUPER_MAGIC:   "NFS",
 	unix.SMB_SUPER_MAGIC:   "SMB",
 	unix.SMB2_SUPER_MAGIC:  "SMB",
@@ -36,5 +36,5 @@ func remote(dir string) (string, error) {
 	if err := unix.Statfs(dir, &st); err != nil {
 		return "", err
 	}
-	return remoteTypes[uint32(st.Type)], nil
+	return RemoteTypes[uint32(st.Type)], nil
 }

@@ -1,7 +1,8 @@
-package sqlitelock
+package sqlitefile
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"os/user"
@@ -20,19 +21,19 @@ type fileGroup struct {
 // group. The setgid bit of the directory supplies that.
 const groupDirMode = os.ModeSetgid | 0o770
 
-func lookupGroup(opts *Options) (fileGroup, error) {
-	if opts == nil || opts.Group == "" {
+func lookupGroup(name string) (fileGroup, error) {
+	if name == "" {
 		return fileGroup{}, nil
 	}
-	number := opts.Group
-	if group, err := user.LookupGroup(opts.Group); err == nil {
+	number := name
+	if group, err := user.LookupGroup(name); err == nil {
 		number = group.Gid
 	}
 	id, err := strconv.Atoi(number)
 	if err != nil || id < 0 {
-		return fileGroup{}, unusable("unknown group %q; create it, or give its numeric ID", opts.Group)
+		return fileGroup{}, fmt.Errorf("unknown group %q; create it, or give its numeric ID", name)
 	}
-	return fileGroup{opts.Group, id}, nil
+	return fileGroup{name, id}, nil
 }
 
 func (g fileGroup) fileMode() os.FileMode {
@@ -76,10 +77,10 @@ func (g fileGroup) checkDir(dir string) error {
 	}
 	info, err := os.Stat(dir)
 	if err != nil {
-		return unusable("%w", err)
+		return err
 	}
 	if groupID(info) != g.id || info.Mode()&(groupDirMode|os.ModeSticky) != groupDirMode {
-		return unusable("directory %s is not shared with group %s; keep the file in a directory of its own, "+
+		return fmt.Errorf("directory %s is not shared with group %s; keep the file in a directory of its own, "+
 			"made with: install -d -g %s -m 2770 DIRECTORY", dir, g.name, g.name)
 	}
 	return nil
@@ -92,12 +93,12 @@ func (g fileGroup) checkMode(path string, file os.FileInfo) error {
 	closedToGroup := perm&0o060 != 0o060 && file.Size() > 0
 	switch {
 	case perm&0o002 != 0:
-		return unusable("%s can be written by all other users (mode %#o); run chmod o-w on it", path, perm)
+		return fmt.Errorf("%s can be written by all other users (mode %#o); run chmod o-w on it", path, perm)
 	case g.name == "" && perm&0o020 != 0:
-		return unusable("%s can be written by other users (mode %#o); to share it, add ?group=NAME to the URL "+
+		return fmt.Errorf("%s can be written by other users (mode %#o); to share it, add ?group=NAME to the URL "+
 			"(Options.Group in Go)", path, perm)
 	case g.name != "" && (groupID(file) != g.id || closedToGroup):
-		return unusable("%s is not shared with group %s; run chgrp %s and chmod 660 on it and on its -wal and -shm files",
+		return fmt.Errorf("%s is not shared with group %s; run chgrp %s and chmod 660 on it and on its -wal and -shm files",
 			path, g.name, g.name)
 	}
 	return nil

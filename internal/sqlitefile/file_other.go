@@ -1,10 +1,10 @@
 //go:build !linux && !darwin
 
-package sqlitelock
+package sqlitefile
 
 import "os"
 
-// New refuses these systems for want of a clock before it looks at files.
+// These systems have none of the checks.
 
 func writable(string) error { return nil }
 

@@ -1,0 +1,108 @@
+package sqljournal
+
+import (
+	"fmt"
+	"math"
+	"strings"
+
+	"github.com/go-dlm/dlm/history"
+)
+
+// How much is known of a hold's start.
+const (
+	startNone    = iota // an amendment
+	startFromEnd        // it was set to the end
+	startKnown
+)
+
+const (
+	noExitStatus = math.MinInt32
+	// maxText bounds each text, so that no record exceeds PostgreSQL's limit for an index entry.
+	maxText = 1024
+)
+
+// The rules that merge a stored value (old.) with a new one (excluded.). All are commutative,
+// associative and idempotent, so records can arrive in any order and more than once.
+const (
+	identity = ""
+	greater  = "CASE WHEN excluded.@ > old.@ THEN excluded.@ ELSE old.@ END"
+	// ofStart takes the value from the record that knows most about the start.
+	ofStart = "CASE WHEN excluded.start_known > old.start_known THEN excluded.@ WHEN excluded.start_known < old.start_known THEN old.@ " +
+		"ELSE {min}(excluded.@, old.@) END"
+	ofState = "CASE WHEN excluded.state > old.state THEN excluded.@ WHEN excluded.state < old.state THEN old.@ ELSE "
+)
+
+// ofEnd takes the earliest end that was seen, or else the latest estimate.
+var ofEnd = ofState + fmt.Sprintf("CASE WHEN old.state >= %d THEN {min}(excluded.@, old.@) ELSE {max}(excluded.@, old.@) END END", stateSeen)
+
+// columns are those of the table holds, in the order of rowOf.
+var columns = []struct{ name, kind, merge string }{
+	{"lock_key", "{bytes}", identity},
+	{"token", "bigint", identity},
+	{"owner", "{bytes}", identity},
+	{"state", "integer", greater},
+	{"start_known", "integer", greater},
+	{"started", "bigint", ofStart},
+	{"ended", "bigint", ofEnd},
+	{"planned", "integer", greater},
+	{"folded_key", "{bytes}", identity},
+	{"folded_holder", "{bytes}", greater},
+	{"mode", "integer", ofStart},
+	{"permits", "bigint", greater},
+	{"ttl", "bigint", greater},
+	{"waited", "bigint", greater},
+	{"expires", "bigint", greater},
+	{"detached", "integer", greater},
+	{"exit_status", "bigint", greater},
+	{"label", "{bytes}", greater},
+	{"client", "{bytes}", greater},
+	{"reason", "{bytes}", ofState + greater + " END"},
+	{"note", "{bytes}", greater}, // the reason of an amendment
+	{"forced_by", "{bytes}", greater},
+	{"writer", "{bytes}", greater}, // whose heartbeat keeps it open
+}
+
+func upsertSQL() string {
+	var names, values, merges []string
+	for i, c := range columns {
+		names, values = append(names, c.name), append(values, fmt.Sprintf("$%d", i+1))
+		if c.merge != identity {
+			merges = append(merges, c.name+" = "+strings.ReplaceAll(strings.ReplaceAll(c.merge, "old.", "h."), "@", c.name))
+		}
+	}
+	return "INSERT INTO {holds} AS h (" + strings.Join(names, ", ") + ") VALUES (" + strings.Join(values, ", ") + ") " +
+		"ON CONFLICT (lock_key, token, owner) DO UPDATE SET " + strings.Join(merges, ", ")
+}
+
+// rowOf returns the values of the columns.
+func rowOf(h *history.Hold, writer []byte) []any {
+	state, known, started, ended := stateOf(h), int64(startKnown), micros(h.Start), micros(h.End)
+	reason, note := h.Reason, ""
+	if started == 0 || h.StartUnknown {
+		known, started = startFromEnd, max(started, ended)
+	}
+	if state == stateAmendment {
+		known, reason, note = startNone, "", h.Reason
+	}
+	if state != stateHeld {
+		writer = []byte{}
+	}
+	status := int64(noExitStatus)
+	if h.ExitStatus != nil {
+		status = int64(*h.ExitStatus)
+	}
+	// Folded text is valid UTF-8, so no search matches the separator.
+	holder := append(append(fold(h.Owner), 0xff), fold(h.Client)...)
+	return []any{
+		text(h.Key), h.Token, text(h.Owner), int64(state), known, started, ended, flag(h.Planned), fold(h.Key), holder,
+		int64(h.Mode), int64(h.Permits), h.TTL.Microseconds(), h.Waited.Microseconds(),
+		micros(h.Expires), flag(state == stateHeld && !h.Expires.IsZero()), status,
+		text(h.Label), text(h.Client), text(reason), text(note), text(h.ForcedBy), writer,
+	}
+}
+
+// text is never nil, which would be NULL.
+func text(s string) []byte { return append([]byte{}, s[:min(len(s), maxText)]...) }
+
+// fold returns the form of a text in which a search ignores case.
+func fold(s string) []byte { return text(strings.ToLower(strings.ToUpper(s))) }

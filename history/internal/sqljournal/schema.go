@@ -1,0 +1,104 @@
+package sqljournal
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/go-dlm/dlm/history"
+)
+
+// The states of a hold, from the least knowledge to the most. A merge keeps the greater.
+const (
+	stateAmendment = iota // nobody has recorded its start or end; queries omit it
+	stateHeld
+	stateUnknown
+	statePresumed                                // plus the index in endings
+	stateSeen     = statePresumed + len(endings) // likewise
+)
+
+var endings = [...]history.Outcome{history.Released, history.Lost, history.Expired, history.Forced}
+
+const (
+	statePresumedExpired = statePresumed + 2
+	stateSeenExpired     = stateSeen + 2
+)
+
+// lostSQL is history.Hold.Abnormal for a hold that has ended.
+var lostSQL = fmt.Sprintf("state > %d AND state <> %d AND (planned = 0 OR state <> %d AND state <> %d)",
+	statePresumed, stateSeen, statePresumedExpired, stateSeenExpired)
+
+func stateOf(h *history.Hold) int {
+	ending := slices.Index(endings[:], h.Outcome)
+	switch {
+	case h.Outcome == "":
+		return stateAmendment
+	case h.Outcome == history.Held:
+		return stateHeld
+	case ending < 0:
+		return stateUnknown
+	case h.Presumed:
+		return statePresumed + ending
+	}
+	return stateSeen + ending
+}
+
+func outcomeOf(state int) (outcome history.Outcome, presumed bool) {
+	switch {
+	case state == stateHeld:
+		return history.Held, false
+	case state < statePresumed:
+		return history.Unknown, false
+	}
+	return endings[(state-statePresumed)%len(endings)], state < stateSeen
+}
+
+// spanLimits are the longest durations in each class of holds. The indexes start with the
+// class, so that a query knows how long before a period the holds in it can have started.
+var spanLimits = [...]time.Duration{time.Second, 16 * time.Second, 4 * time.Minute, time.Hour, 16 * time.Hour, 10 * 24 * time.Hour}
+
+// The classes after those of spanLimits.
+const (
+	spanLongest = len(spanLimits) + iota
+	spanOpen
+	spanAmendment
+)
+
+// The indexes of the table holds.
+const (
+	byTime = "by_time"
+	byKey  = "by_key"
+	byLoss = "by_loss"
+)
+
+// Schema returns the statements that create the journal.
+func (j *Journal) Schema() []Statement {
+	var span strings.Builder
+	fmt.Fprintf(&span, "CASE WHEN state = %d THEN %d WHEN state = %d THEN %d", stateAmendment, spanAmendment, stateHeld, spanOpen)
+	for class, limit := range spanLimits {
+		fmt.Fprintf(&span, " WHEN ended - started <= %d THEN %d", limit.Microseconds(), class)
+	}
+	fmt.Fprintf(&span, " ELSE %d END", spanLongest)
+
+	var holds strings.Builder
+	for _, c := range columns {
+		fmt.Fprintf(&holds, "%s %s NOT NULL, ", c.name, c.kind)
+	}
+	return []Statement{
+		j.sql(`CREATE TABLE {meta} (id integer PRIMARY KEY CHECK (id = 1), version bigint NOT NULL, since bigint NOT NULL,
+			pruned bigint NOT NULL, excess bigint NOT NULL, max_age bigint NOT NULL, max_size bigint NOT NULL)`),
+		j.sql(fmt.Sprintf("INSERT INTO {meta} VALUES (1, %d, 0, 0, 0, 0, 0)", Version)),
+		j.sql("CREATE TABLE {holds} (" + holds.String() + "span integer GENERATED ALWAYS AS (" + span.String() + ") STORED, " +
+			"PRIMARY KEY (lock_key, token, owner))"),
+		j.sql("CREATE INDEX {by_time} ON {holds} (span, started, token, lock_key)"),
+		j.sql("CREATE INDEX {by_key} ON {holds} (lock_key, span, started, token)"),
+		j.sql("CREATE INDEX {by_loss} ON {holds} (span, started, token, lock_key) WHERE " + lostSQL),
+		j.sql(`CREATE TABLE {writers} (writer {bytes} NOT NULL PRIMARY KEY, seen bigint NOT NULL, beat bigint NOT NULL,
+			log_index bigint NOT NULL, log_time bigint NOT NULL)`),
+		j.sql(`CREATE TABLE {runs} (writer {bytes} NOT NULL, started bigint NOT NULL, ended bigint NOT NULL, live_until bigint NOT NULL,
+			PRIMARY KEY (writer, started))`),
+		j.sql(`CREATE TABLE {gaps} (writer {bytes} NOT NULL, number bigint NOT NULL, kind {bytes} NOT NULL, started bigint NOT NULL,
+			ended bigint NOT NULL, holds bigint NOT NULL, PRIMARY KEY (writer, number))`),
+	}
+}

@@ -1,0 +1,73 @@
+package pgjournal
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/go-dlm/dlm/history/internal/sqljournal"
+	"github.com/go-dlm/dlm/internal/pgurl"
+)
+
+// database implements sqljournal.DB.
+type database struct {
+	pool     *pgxpool.Pool
+	holds    string // the table
+	readOnly bool
+}
+
+func (d *database) Query(ctx context.Context, s sqljournal.Statement, row func(sqljournal.Scan) error) error {
+	rows, err := d.pool.Query(ctx, s.SQL, s.Args...)
+	if err != nil {
+		return err
+	}
+	defer rows.Close()
+	for rows.Next() {
+		if err := row(rows.Scan); err != nil {
+			return err
+		}
+	}
+	return rows.Err()
+}
+
+// Exec sends the whole transaction at once, so that a slow client holds no row locks. After
+// an error, the pool discards the connection.
+func (d *database) Exec(ctx context.Context, statements []sqljournal.Statement) error {
+	if d.readOnly {
+		return errors.New("the journal was opened for reading")
+	}
+	begin, commit := []sqljournal.Statement{{SQL: "BEGIN ISOLATION LEVEL READ COMMITTED"}}, []sqljournal.Statement{{SQL: "COMMIT"}}
+	return d.pool.SendBatch(ctx, batchOf(slices.Concat(begin, statements, commit))).Close()
+}
+
+func batchOf(statements []sqljournal.Statement) *pgx.Batch {
+	batch := &pgx.Batch{}
+	for _, s := range statements {
+		batch.Queue(s.SQL, s.Args...)
+	}
+	return batch
+}
+
+func (d *database) Now(ctx context.Context) (time.Time, error) {
+	var micros int64
+	err := d.pool.QueryRow(ctx, "SELECT CAST(extract(epoch FROM now()) * 1000000 AS bigint)").Scan(&micros)
+	return time.UnixMicro(micros), err
+}
+
+// Size adds up the rows if the files are too large, because deleting does not shrink them.
+func (d *database) Size(ctx context.Context, limit int64) (size int64, err error) {
+	if err := d.pool.QueryRow(ctx, "SELECT pg_total_relation_size(CAST($1 AS regclass))", d.holds).Scan(&size); err != nil || size < limit {
+		return size, err
+	}
+	err = d.pool.QueryRow(ctx, "SELECT coalesce(sum("+sqljournal.RowSizeSQL+"), 0) FROM "+d.holds).Scan(&size)
+	return size, err
+}
+
+func (d *database) Close() error {
+	pgurl.ClosePool(d.pool)
+	return nil
+}

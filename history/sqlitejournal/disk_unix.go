@@ -1,0 +1,12 @@
+//go:build linux || darwin
+
+package sqlitejournal
+
+import "golang.org/x/sys/unix"
+
+// diskSpace returns the available and total bytes of a directory's file system.
+func diskSpace(dir string) (free, total int64, err error) {
+	var st unix.Statfs_t
+	err = unix.Statfs(dir, &st)
+	return int64(st.Bavail * uint64(st.Bsize)), int64(st.Blocks * uint64(st.Bsize)), err
+}
