@@ -19,14 +19,15 @@ func main() {
 	pattern := flag.String("run", "", "try only the mutants whose name matches this regular expression")
 	verbose := flag.Bool("v", false, "print the output of the tests that catch a mutant")
 	parallel := flag.Int("p", runtime.GOMAXPROCS(0), "number of mutants to try at once")
+	compileOnly := flag.Bool("compile", false, "only compile the mutants, to fill the build cache")
 	flag.Parse()
-	if err := run(*pattern, *parallel, *verbose); err != nil {
+	if err := run(*pattern, *parallel, *verbose, *compileOnly); err != nil {
 		fmt.Fprintln(os.Stderr, "mutants:", err)
 		os.Exit(1)
 	}
 }
 
-func run(pattern string, parallel int, verbose bool) error {
+func run(pattern string, parallel int, verbose, compileOnly bool) error {
 	match, err := regexp.Compile(pattern)
 	if err != nil {
 		return fmt.Errorf("-run: %w", err)
@@ -45,8 +46,21 @@ func run(pattern string, parallel int, verbose bool) error {
 	if _, err := os.Stat("go.work"); err != nil {
 		return fmt.Errorf("run this from the root of the repository: %w", err)
 	}
+	r, err := newRunner(root, selected)
+	if err != nil {
+		return err
+	}
+	defer r.shared.close()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
+	if compileOnly {
+		for _, m := range selected {
+			if err := r.compile(ctx, m); err != nil {
+				return fmt.Errorf("%s: %w", m.name, err)
+			}
+		}
+		return nil
+	}
 
 	var (
 		group  errgroup.Group
@@ -57,7 +71,7 @@ func run(pattern string, parallel int, verbose bool) error {
 	for _, m := range selected {
 		group.Go(func() error {
 			start := time.Now()
-			t, err := m.try(ctx, root)
+			t, err := r.try(ctx, m)
 			if ctx.Err() != nil {
 				return ctx.Err()
 			}
@@ -68,7 +82,11 @@ func run(pattern string, parallel int, verbose bool) error {
 				return nil
 			}
 			caught++
-			fmt.Printf("caught  %s: %s (%.0fs)\n", m.name, t.caughtBy, time.Since(start).Seconds())
+			note := ""
+			if t.ownBuild {
+				note = ", with its own build"
+			}
+			fmt.Printf("caught  %s: %s (%.0fs%s)\n", m.name, t.caughtBy, time.Since(start).Seconds(), note)
 			if verbose {
 				fmt.Print(t.output)
 			}

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -31,25 +30,4 @@ func (m mutant) apply(root string) (string, error) {
 		return "", fmt.Errorf("%s contains %q %d times, want once", m.file, m.old, n)
 	}
 	return strings.Replace(string(source), m.old, m.new, 1), nil
-}
-
-// writeOverlay writes the mutated file and an overlay for it into dir, and returns
-// the path of the overlay. root must be absolute.
-func (m mutant) writeOverlay(root, dir string) (string, error) {
-	source, err := m.apply(root)
-	if err != nil {
-		return "", err
-	}
-	mutated := filepath.Join(dir, filepath.Base(m.file))
-	if err := os.WriteFile(mutated, []byte(source), 0o600); err != nil {
-		return "", err
-	}
-	overlay, err := json.Marshal(struct{ Replace map[string]string }{
-		Replace: map[string]string{filepath.Join(root, m.file): mutated},
-	})
-	if err != nil {
-		return "", err
-	}
-	path := filepath.Join(dir, "overlay.json")
-	return path, os.WriteFile(path, overlay, 0o600)
 }

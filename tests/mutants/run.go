@@ -1,13 +1,12 @@
 package main
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 )
 
@@ -23,27 +22,89 @@ var (
 type trial struct {
 	caughtBy string // the first test that failed
 	output   string
+	ownBuild bool
+}
+
+// A runner tries mutants. Those that fit behind a switch share one build.
+type runner struct {
+	shared   *build
+	switched map[string]bool // by name
+}
+
+func newRunner(root string, mutants []mutant) (*runner, error) {
+	byFile := make(map[string][]mutant)
+	for _, m := range mutants {
+		if _, err := m.apply(root); err == nil && filepath.Ext(m.file) == ".go" {
+			byFile[m.file] = append(byFile[m.file], m)
+		}
+	}
+	files, switched := make(map[string]string), make(map[string]bool)
+	for file, mutants := range byFile {
+		source, err := os.ReadFile(filepath.Join(root, file))
+		if err != nil {
+			return nil, err
+		}
+		var names []string
+		files[file], names = addSwitches(string(source), mutants)
+		for _, name := range names {
+			switched[name] = true
+		}
+	}
+	shared, err := newBuild(root, files)
+	return &runner{shared, switched}, err
 }
 
 // try runs the mutant's test. It returns an error unless the test fails.
 //
-// The race detector is off: a mutant must be caught by an assertion. So are compiler
-// optimisations, because compiling takes most of the time.
-func (m mutant) try(ctx context.Context, root string) (trial, error) {
-	dir, err := os.MkdirTemp("", "dlm-mutant-")
+// A mutant that the shared build does not catch gets its own. Another mutant may have
+// broken the shared one, or a child process may not have inherited the switch.
+func (r *runner) try(ctx context.Context, m mutant) (trial, error) {
+	if r.switched[m.name] {
+		if t, err := m.runTest(ctx, r.shared); err == nil || errors.Is(err, errTimeout) {
+			return t, err
+		}
+	}
+	own, err := m.ownBuild(r.shared.root)
 	if err != nil {
 		return trial{}, err
 	}
-	defer os.RemoveAll(dir)
-	overlay, err := m.writeOverlay(root, dir)
+	defer own.close()
+	t, err := m.runTest(ctx, own)
+	t.ownBuild = true
+	return t, err
+}
+
+// compile builds the mutant's test, which leaves its packages in the build cache.
+func (r *runner) compile(ctx context.Context, m mutant) error {
+	b := r.shared
+	if !r.switched[m.name] {
+		var err error
+		if b, err = m.ownBuild(b.root); err != nil {
+			return err
+		}
+		defer b.close()
+	}
+	_, err := b.testBinary(ctx, m.pkg)
+	return err
+}
+
+func (m mutant) ownBuild(root string) (*build, error) {
+	source, err := m.apply(root)
+	if err != nil {
+		return nil, err
+	}
+	return newBuild(root, map[string]string{m.file: source})
+}
+
+func (m mutant) runTest(ctx context.Context, b *build) (trial, error) {
+	binary, err := b.testBinary(ctx, m.pkg)
 	if err != nil {
 		return trial{}, err
 	}
-	cmd := exec.CommandContext(ctx, "go", "test", "-json", "-vet=off", "-count=1", "-failfast", "-parallel=16", "-timeout=3m",
-		"-gcflags=github.com/go-dlm/dlm/...=-N -l -dwarf=false", "-run", m.test, m.pkg)
-	cmd.Dir = root
-	cmd.Env = append(os.Environ(), "GOFLAGS="+os.Getenv("GOFLAGS")+" -overlay="+overlay, "DLM_TEST_REQUIRE=all")
-	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
+	cmd := b.command(ctx, binary, "-test.v=test2json", "-test.paniconexit0",
+		"-test.failfast", "-test.parallel=16", "-test.timeout=3m", "-test.run="+m.test)
+	cmd.Dir = filepath.Join(b.root, m.pkg)
+	cmd.Env = append(cmd.Env, "PWD="+cmd.Dir, "DLM_TEST_REQUIRE=all", switchVariable+"="+m.name)
 	out, err := cmd.CombinedOutput()
 	if ctx.Err() != nil {
 		return trial{}, ctx.Err()
@@ -51,39 +112,19 @@ func (m mutant) try(ctx context.Context, root string) (trial, error) {
 	if _, exited := errors.AsType[*exec.ExitError](err); err != nil && !exited {
 		return trial{}, err
 	}
-	return judge(out)
+	return judge(string(out), err != nil)
 }
 
-// judge reads the output of go test -json.
-func judge(out []byte) (trial, error) {
-	var (
-		t                        trial
-		text                     strings.Builder
-		passed, failed, badBuild bool
-	)
-	for line := range bytes.Lines(out) {
-		var event struct{ Action, Test, Output string }
-		if json.Unmarshal(line, &event) != nil {
-			text.Write(line)
-			continue
-		}
-		text.WriteString(event.Output)
-		switch event.Action {
-		case "build-fail":
-			badBuild = true
-		case "pass":
-			passed = passed || event.Test != ""
-		case "fail":
-			failed = true
-			if t.caughtBy == "" {
-				t.caughtBy = event.Test
-			}
-		}
+// marker starts the lines that the testing package itself writes under -test.v=test2json.
+const marker = "\x16"
+
+// judge reads the output of a test binary.
+func judge(out string, failed bool) (trial, error) {
+	t := trial{output: strings.ReplaceAll(out, marker, "")}
+	if _, rest, ok := strings.Cut(out, marker+"--- FAIL: "); ok {
+		t.caughtBy, _, _ = strings.Cut(rest, " ")
 	}
-	t.output = text.String()
 	switch {
-	case badBuild:
-		return t, errBuild
 	case strings.Contains(t.output, "panic: test timed out"):
 		return t, errTimeout
 	case strings.Contains(t.output, "therefore this is not skipped"):
@@ -92,7 +133,7 @@ func judge(out []byte) (trial, error) {
 		return t, nil
 	case failed:
 		return t, errNoResult
-	case passed:
+	case strings.Contains(out, marker+"--- PASS: "):
 		return t, errSurvived
 	}
 	return t, errNoTest
