@@ -35,16 +35,25 @@ help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: check
-check: lint lint-clients arch tidy ## linters, type checkers, import rules and go.mod
+check: check-go lint-clients ## linters, type checkers, import rules and go.mod
+
+.PHONY: check-go
+check-go: arch lint tidy
 
 .PHONY: servers
 servers: # install the servers that the tests start, if they are missing
 	@scripts/install-servers.sh
 
 .PHONY: test
-test: servers test-clients ## unit, conformance and safety tests on real servers, with the race detector
+test: test-clients test-packages ## unit, conformance and safety tests on real servers, with the race detector
+	@$(MAKE) --no-print-directory test-faults
+
+.PHONY: test-packages
+test-packages: servers client-tools
 	$(gotest) -count 1 -timeout 10m -p 2 -skip '^TestFaultTable$$' work
-	@# The table runs alone: beside another package's compiler and servers, its clients time out.
+
+.PHONY: test-faults
+test-faults: servers # runs alone: beside another package's compiler and servers, its clients time out
 	$(gotest) -count 1 -timeout 10m -run '^TestFaultTable$$' ./tests/faulttable
 
 .PHONY: test-clients
@@ -55,6 +64,11 @@ test-clients: client-tools # the unit tests; the scenarios are Go tests, in test
 .PHONY: mutants
 mutants: servers ## check that the tests catch planted bugs; ARGS='-run core/ -v'
 	go run ./tests/mutants $(ARGS)
+
+.PHONY: precompile
+precompile: # fill the build cache for test and mutants
+	$(gotest) --compile work
+	go run ./tests/mutants -compile
 
 .PHONY: test-long
 test-long: servers test-clients ## the same, plus failover loops, storms and further topologies
