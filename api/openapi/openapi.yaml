@@ -1,6 +1,6 @@
 openapi: 3.0.3
 info:
-  title: dlm LockService
+  title: dlm LockService and HistoryService
   version: v1
   description: |
     Distributed locks with fencing tokens, as JSON over HTTP. Any node serves any call.
@@ -156,6 +156,46 @@ paths:
               schema: {$ref: '#/components/schemas/ForceReleaseResponse'}
         4XX: {$ref: '#/components/responses/Refused'}
         5XX: {$ref: '#/components/responses/Failed'}
+  /dlm.v1.HistoryService/Query:
+    post:
+      operationId: Query
+      summary: List past and current holds, the latest start first
+      description: >-
+        Reads the journal of this node. Within a gap, the absence of a hold proves nothing, but another node may have it.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/QueryRequest'}
+            example: {key: report}
+      responses:
+        '200':
+          description: Success
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/QueryResponse'}
+        4XX: {$ref: '#/components/responses/Refused'}
+        5XX: {$ref: '#/components/responses/Failed'}
+  /dlm.v1.HistoryService/Report:
+    post:
+      operationId: Report
+      summary: Add to the record of one of the caller's holds
+      description: >-
+        Works before or after the release. It has no effect on the lock, or if there is no such record.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: '#/components/schemas/ReportRequest'}
+            example: {key: report, owner: billing/X5G7KQ2M4ZP3TJ6WNB2RCDVHAE, token: "17", exitStatus: 3}
+      responses:
+        '200':
+          description: Success
+          content:
+            application/json:
+              schema: {$ref: '#/components/schemas/ReportResponse'}
+        4XX: {$ref: '#/components/responses/Refused'}
+        5XX: {$ref: '#/components/responses/Failed'}
 
 components:
   securitySchemes:
@@ -180,6 +220,9 @@ components:
       type: string
       pattern: '^-?[0-9]+(\.[0-9]{1,9})?s$'
       description: Seconds, such as "30s" or "0.5s".
+    Timestamp:
+      type: string
+      format: date-time
     Token:
       type: string
       pattern: '^[0-9]+$'
@@ -356,6 +399,7 @@ components:
         token: {$ref: '#/components/schemas/Token'}
         deadline: {$ref: '#/components/schemas/NodeTime'}
         otherDeadlines: {type: array, items: {$ref: '#/components/schemas/NodeTime'}}
+        label: {type: string, description: "Who asks, such as user@host. The history shows it beside the client's name."}
     ForceReleaseResponse:
       type: object
       properties:
@@ -389,6 +433,73 @@ components:
         owner: {type: string}
         mode: {$ref: '#/components/schemas/Mode'}
         waiting: {$ref: '#/components/schemas/Duration'}
+
+    QueryRequest:
+      type: object
+      description: >-
+        Selects the holds that match all fields that are set, and that lasted for any part of the time from `since` to `until`.
+      additionalProperties: false
+      properties:
+        key: {type: string, description: The whole key.}
+        prefixes: {type: array, items: {type: string}, description: The key has one of these. At most 64.}
+        holder: {type: string, description: "Any part of the owner or the client's name, in any case."}
+        search: {type: string, description: "Any part of the key, the owner or the client's name, in any case."}
+        since: {$ref: '#/components/schemas/Timestamp'}
+        until: {$ref: '#/components/schemas/Timestamp'}
+        lost: {type: boolean, description: "The hold expired, was forced or was lost."}
+        limit: {type: integer, format: int32, description: "The default is 100, and the maximum 1000."}
+        after: {type: string, description: The nextAfter of the previous page.}
+    QueryResponse:
+      type: object
+      properties:
+        holds: {type: array, items: {$ref: '#/components/schemas/Hold'}}
+        gaps: {type: array, items: {$ref: '#/components/schemas/Gap'}}
+        nextAfter: {type: string, description: Empty on the last page.}
+        complete: {type: boolean, description: "Outside the gaps, the journal has every hold of the store."}
+    Hold:
+      type: object
+      description: >-
+        `end` is absent while the lock is held. `expires` is set if nobody renews the lease.
+      properties:
+        key: {type: string}
+        token: {$ref: '#/components/schemas/Token'}
+        owner: {type: string}
+        label: {type: string}
+        client: {type: string}
+        mode: {$ref: '#/components/schemas/Mode'}
+        permits: {type: integer, format: int32, description: Zero if it is unknown.}
+        ttl: {$ref: '#/components/schemas/Duration'}
+        waited: {$ref: '#/components/schemas/Duration'}
+        start: {$ref: '#/components/schemas/Timestamp'}
+        end: {$ref: '#/components/schemas/Timestamp'}
+        outcome: {type: string, description: "One of held, released, expired, forced, lost and unknown."}
+        presumed: {type: boolean, description: Nobody saw the end. The outcome and the end follow from the TTL.}
+        reason: {type: string}
+        forcedBy: {type: string}
+        exitStatus: {type: integer, format: int32}
+        startUnknown: {type: boolean, description: The hold began no later than start.}
+        expires: {$ref: '#/components/schemas/Timestamp'}
+        planned: {type: boolean, description: The holder meant the lease to expire.}
+    Gap:
+      type: object
+      properties:
+        kind: {type: string, description: "One of counted, dropped, offline and before."}
+        from: {$ref: '#/components/schemas/Timestamp'}
+        to: {$ref: '#/components/schemas/Timestamp'}
+        holds: {type: string, description: "How many holds are missing, of all keys. Zero if that is unknown, or the client has prefixes."}
+    ReportRequest:
+      type: object
+      required: [key, owner, token]
+      additionalProperties: false
+      properties:
+        key: {$ref: '#/components/schemas/Key'}
+        owner: {type: string}
+        token: {$ref: '#/components/schemas/Token'}
+        exitStatus: {type: integer, format: int32}
+        lossReason: {type: string, maxLength: 256, description: Why the holder lost the lock.}
+        plannedExpiry: {type: boolean, description: "The lease is left to run out, so its expiry is no loss."}
+    ReportResponse:
+      type: object
 
     Status:
       type: object

@@ -41,15 +41,19 @@ func TestOpenAPIMatchesTheProto(t *testing.T) {
 	if err := yaml.Unmarshal([]byte(openapi.YAML), &d); err != nil {
 		t.Fatal(err)
 	}
-	service := dlmv1.File_dlm_v1_dlm_proto.Services().ByName("LockService")
-	if len(d.Paths) != service.Methods().Len() {
-		t.Errorf("%d paths for %d methods", len(d.Paths), service.Methods().Len())
+	methods := 0
+	for _, name := range []protoreflect.Name{"LockService", "HistoryService"} {
+		service := dlmv1.File_dlm_v1_dlm_proto.Services().ByName(name)
+		methods += service.Methods().Len()
+		for i := range service.Methods().Len() {
+			method := service.Methods().Get(i)
+			post := d.Paths["/"+string(service.FullName())+"/"+string(method.Name())].Post
+			d.checkMessage(t, post.RequestBody.Content["application/json"].Schema, method.Input())
+			d.checkMessage(t, post.Responses["200"].Content["application/json"].Schema, method.Output())
+		}
 	}
-	for i := range service.Methods().Len() {
-		method := service.Methods().Get(i)
-		post := d.Paths["/"+string(service.FullName())+"/"+string(method.Name())].Post
-		d.checkMessage(t, post.RequestBody.Content["application/json"].Schema, method.Input())
-		d.checkMessage(t, post.Responses["200"].Content["application/json"].Schema, method.Output())
+	if len(d.Paths) != methods {
+		t.Errorf("%d paths for %d methods", len(d.Paths), methods)
 	}
 	d.checkMessage(t, d.Components.Schemas["Status"].Properties["details"].Items.Properties["debug"], new(dlmv1.Error).ProtoReflect().Descriptor())
 }
@@ -65,7 +69,7 @@ func (d description) checkMessage(t *testing.T, ref schema, message protoreflect
 	if ref.Ref != "#/components/schemas/"+string(message.Name()) {
 		t.Errorf("%s is described by %q", message.Name(), ref.Ref)
 	}
-	if message.FullName() == "google.protobuf.Duration" {
+	if message.ParentFile().Package() == "google.protobuf" {
 		return
 	}
 	s := d.resolve(ref)

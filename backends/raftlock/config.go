@@ -17,6 +17,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/state"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/history"
 )
 
 // Config configures a [Node]. Only Dir is required.
@@ -78,6 +79,15 @@ type Config struct {
 	// Findings, if not nil, reports on the program around this node. [Backend.Check]
 	// on any member includes the result. It must not block.
 	Findings func() []driver.Finding
+
+	// Journal, if not nil, returns where this node records every hold of the cluster.
+	// [Start] calls it once, with Dir locked. Return a [history.Recorder] with the options
+	// Name, set to the node's ID, and Complete. Close it after the node.
+	Journal func(nodeID string) Journal
+	// OnHoldEnd, if not nil, receives each hold that ends while this node leads. So it is
+	// called at most once in the cluster, and not when the log is replayed. It must not
+	// block or use the node.
+	OnHoldEnd func(history.Hold)
 
 	// Logger receives the node's log. Nil discards it.
 	Logger *slog.Logger

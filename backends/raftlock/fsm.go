@@ -21,6 +21,7 @@ type fsm struct {
 
 	mu      sync.RWMutex
 	machine *state.Machine
+	holds   *holdRecorder // nil without Config.Journal and Config.OnHoldEnd
 }
 
 func newFSM(ctx context.Context, policy compaction, halt func(error)) *fsm {
@@ -40,6 +41,9 @@ func (f *fsm) Apply(l *raft.Log) any {
 	f.growth.add(len(l.Data))
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if f.holds != nil {
+		return f.holds.apply(f.machine, l, entry)
+	}
 	return f.machine.Apply(l.Index, l.Term, entry)
 }
 
@@ -68,6 +72,9 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.machine = machine
+	if f.holds != nil {
+		f.holds.restored = true
+	}
 	return nil
 }
 
@@ -103,6 +110,9 @@ func (f *fsm) needsTick(clock state.Clock) bool {
 func (f *fsm) newClock(term uint64) state.Clock {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
+	if f.holds != nil {
+		f.holds.ledTerm.Store(term)
+	}
 	return f.machine.NewClock(term, time.Now())
 }
 

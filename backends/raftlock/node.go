@@ -102,6 +102,7 @@ func startOn(cfg Config, store *storage.Store, policy compaction) (*Node, error)
 		claims: claims{seen: make(map[string]claim)},
 	}
 	n.fsm = newFSM(ctx, policy, n.haltOnStorage)
+	n.fsm.holds = newHoldRecorder(&cfg, n.self.ID)
 	n.snapshots, n.memberTTL = &repairingSnapshots{SnapshotStore: store.Snapshots, node: n}, storage.OpenMemberTTL(store.Log)
 	n.stream = newStreamLayer(n)
 	n.port = peer.NewPort(peer.Config{

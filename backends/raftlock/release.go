@@ -5,6 +5,7 @@ import (
 
 	"github.com/go-dlm/dlm/backends/raftlock/internal/state"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/forcedby"
 )
 
 // Release implements [driver.Backend].
@@ -19,6 +20,7 @@ func (b *Backend) Downgrade(ctx context.Context, lease driver.Lease) error {
 
 // ForceRelease implements [driver.Forcer]. It is not retried after a failover.
 func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) ([]driver.HolderInfo, error) {
-	result := b.apply(ctx, leaseOp(state.ForceRelease, driver.Lease{Key: key, Token: token}))
+	by := forcedby.FromContext(ctx) // only the history reads the owner of this step
+	result := b.apply(ctx, leaseOp(state.ForceRelease, driver.Lease{Key: key, Token: token, Owner: by[:min(len(by), state.MaxOwnerLen)]}))
 	return result.Removed, result.Err
 }

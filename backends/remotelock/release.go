@@ -8,6 +8,7 @@ import (
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/apiconv"
+	"github.com/go-dlm/dlm/internal/backend/forcedby"
 )
 
 // Release implements [driver.Backend].
@@ -51,7 +52,7 @@ func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) ([]
 	if err := cmp.Or(err, apiconv.CheckNames(key, "")); err != nil {
 		return nil, err
 	}
-	req := &dlmv1.ForceReleaseRequest{Key: key, Token: token}
+	req := &dlmv1.ForceReleaseRequest{Key: key, Token: token, Label: apiconv.Note(forcedby.FromContext(ctx))}
 	req.Deadline, req.OtherDeadlines = n.clocks.after(b.nodeTimeout())
 	res, err := n.locks.ForceRelease(ctx, req)
 	removed := slices.Concat(res.GetRemoved(), apiconv.Detail(err).GetRemoved())

@@ -14,6 +14,7 @@ import (
 
 	"github.com/go-dlm/dlm/backends/raftlock"
 	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/history"
 	"github.com/go-dlm/dlm/internal/daemon/access"
 	"github.com/go-dlm/dlm/internal/daemon/server"
 	"github.com/go-dlm/dlm/internal/daemon/yamlflags"
@@ -31,6 +32,7 @@ type Config struct {
 	Flags *pflag.FlagSet
 
 	file, listen, storeURL     string
+	journalURL                 string
 	tlsCert, tlsKey, clientCA  string
 	clientsFile                string
 	allowedHosts               []string
@@ -54,6 +56,8 @@ type Config struct {
 	confined         bool      // by loopback-fallback
 	location         *location // nil if the data is at an absolute path or on a server
 	store            *dlmurl.Store
+	journal          *history.Location // nil if it is off
+	noJournal        error             // why the default journal is off
 	auth             *access.Authenticator
 	tls              *apiTLS
 	credentials      credentials
@@ -71,6 +75,7 @@ func NewConfig() *Config {
 	f.StringVar(&c.storeURL, "store", "", "serve this Redis, PostgreSQL or SQLite `URL` instead of Raft")
 	c.defineRaftFlags(c.raftFlags)
 	f.AddFlagSet(c.raftFlags)
+	f.StringVar(&c.journalURL, "journal", "", "`URL` of the lock history, or off (default a file in the data directory)")
 	c.defineSecurityFlags(f)
 	f.BoolVar(&c.loopbackFallback, "loopback-fallback", false, "without TLS and authentication, listen on loopback instead of failing")
 	f.BoolVar(&c.noUI, "no-ui", false, "do not serve the web dashboard")
@@ -139,9 +144,11 @@ func (c *Config) Load(env dlmurl.Env) error {
 	errs = append(errs, settingflag.ExpandPaths(c.Flags, env, "config", "data-dir")...)
 	errs = slices.Concat(errs, c.checkEmptyEnv(env), c.checkRanges(), c.checkLogging(), c.checkListen(), c.loadCredentials())
 	if c.Flags.Changed("store") {
-		return errors.Join(append(errs, c.loadStore(env)...)...)
+		errs = append(errs, c.loadStore(env)...)
+	} else {
+		errs = append(errs, c.loadRaft(env)...)
 	}
-	return errors.Join(append(errs, c.loadRaft(env)...)...)
+	return errors.Join(append(errs, c.loadJournal(env))...)
 }
 
 // checkPaths finds PEM text in place of a path. applyFile has checked config.
@@ -219,6 +226,8 @@ func (c *Config) Summary() (lines []string) {
 		case value == flag.DefValue, flag.Name == "config":
 		case flag.Name == "store":
 			lines = append(lines, "store: "+c.store.String())
+		case flag.Name == "journal" && c.journal != nil:
+			lines = append(lines, "journal: "+c.journal.String())
 		default:
 			lines = append(lines, flag.Name+": "+value)
 		}

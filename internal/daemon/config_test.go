@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	_ "github.com/go-dlm/dlm/history/sqlitejournal" // as in the command
 	"github.com/go-dlm/dlm/internal/daemon/daemontest"
 )
 

@@ -17,6 +17,7 @@ import (
 
 	"github.com/go-dlm/dlm/backends/raftlock"
 	"github.com/go-dlm/dlm/internal/daemon/server"
+	"github.com/go-dlm/dlm/internal/daemon/tracker"
 )
 
 const openTimeout = 30 * time.Second
@@ -24,8 +25,9 @@ const openTimeout = 30 * time.Second
 // daemon is one run.
 type daemon struct {
 	*Config
-	api  server.Config
-	node *raftlock.Node // nil over an external store
+	api      server.Config
+	node     *raftlock.Node // nil over an external store
+	recorder *journal       // nil if the journal is off
 }
 
 // Run serves until the context ends or the node fails, and then drains. The
@@ -42,7 +44,15 @@ func Run(ctx context.Context, cfg *Config, logs io.Writer, reload <-chan os.Sign
 	}
 	defer listener.Close()
 	d.noteLocation()
-	if err := d.openStore(ctx); err != nil {
+	if d.noJournal != nil {
+		d.api.Logger.Warn("no history is kept; set journal to a URL, or to off", "error", d.noJournal)
+	}
+	ends := newEndReporter(d.api.Registry)
+	logging, stopLogging := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopLogging()
+	go ends.run(logging, d.api.Logger) // not awaited: a write may hang
+	defer d.closeJournal()
+	if err := d.openStore(ctx, ends); err != nil {
 		return err
 	}
 	defer func() { err = cmp.Or(err, d.closeStore()) }()
@@ -94,17 +104,24 @@ func (d *daemon) describeStore() string {
 	return "raft in " + d.raft.Dir
 }
 
-func (d *daemon) openStore(ctx context.Context) (err error) {
+func (d *daemon) openStore(ctx context.Context, ends *endReporter) (err error) {
 	if d.store != nil {
-		d.api.Findings = d.credentials.findings
+		d.api.Findings = d.findings
 		ctx, cancel := context.WithTimeout(ctx, openTimeout)
 		defer cancel()
 		if d.api.Backend, err = d.store.Open(ctx); err != nil {
 			return fmt.Errorf("cannot open %v: %w", d.store, err)
 		}
+		if d.journal != nil {
+			d.api.History = d.openJournal("")
+		}
+		d.api.Backend = tracker.Wrap(d.api.Backend, storeSink{d.recorder, ends})
 		return nil
 	}
-	d.raft.Logger, d.raft.Findings = d.api.Logger, d.credentials.findings
+	d.raft.Logger, d.raft.Findings, d.raft.OnHoldEnd = d.api.Logger, d.findings, ends.report
+	if d.journal != nil {
+		d.raft.Journal = d.raftJournal
+	}
 	if d.node, err = raftlock.Start(d.raft); err != nil {
 		return nameSetting(err)
 	}
@@ -112,6 +129,9 @@ func (d *daemon) openStore(ctx context.Context) (err error) {
 		return errors.Join(err, d.node.Close())
 	}
 	d.api.Cluster = clusterService{d.node}
+	if d.recorder != nil {
+		d.api.History = raftReader{d.node, d.recorder, time.Now()}
+	}
 	registerRaftMetrics(d.api.Registry, d.node)
 	return nil
 }

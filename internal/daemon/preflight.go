@@ -101,7 +101,7 @@ func (c *Config) CheckData() error {
 // Warnings lists what is valid but likely to fail, for --check. The settings must
 // be loaded. It ignores ports that are in use, as they are while the server runs.
 func (c *Config) Warnings() []string {
-	warnings := slices.Concat(c.auth.Warnings(), c.warnings, c.settingWarnings())
+	warnings := slices.Concat(c.auth.Warnings(), c.warnings, c.settingWarnings(), c.journalWarnings())
 	for _, f := range c.credentials.files {
 		if err := f.Incomplete(); err != nil {
 			warnings = append(warnings, fmt.Sprintf("%v; a running server would not reload it", err))

@@ -14,13 +14,21 @@ import (
 	"github.com/go-dlm/dlm/api/dlm/v1/dlmv1connect"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/history"
 	"github.com/go-dlm/dlm/internal/daemon/server"
 	"github.com/go-dlm/dlm/internal/dashboard"
 )
 
 // UI is `dlm ui`: the dashboard over any store, with the daemon's security
 // settings and without its lock API.
-type UI struct{ cfg *Config }
+type UI struct {
+	// History is what the dashboard shows. It defaults to the backend, if that is a reader.
+	History history.Reader
+	// OnForce, if not nil, is called after a forced release from the dashboard.
+	OnForce func(key string, removed []driver.HolderInfo, by string)
+
+	cfg *Config
+}
 
 // NewUI defines the command's flags.
 func NewUI(flags *pflag.FlagSet) UI {
@@ -30,7 +38,7 @@ func NewUI(flags *pflag.FlagSet) UI {
 	c.Flags.BoolVar(&c.uiAllowForce, "allow-force", false, "allow forced releases from the dashboard")
 	c.defineSecurityFlags(c.Flags)
 	flags.AddFlagSet(c.Flags)
-	return UI{c}
+	return UI{cfg: c}
 }
 
 // Load validates the parsed flags and reads the files they name. The error has
@@ -46,6 +54,9 @@ func (u UI) Run(ctx context.Context, store *dlmurl.Store, backend driver.Backend
 		return err
 	}
 	d.store, d.api.Backend = store, backend
+	if d.api.History, d.api.OnForce = u.History, u.OnForce; u.History == nil {
+		d.api.History, _ = driver.As[history.Reader](backend)
+	}
 	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", d.listen)
 	if err != nil {
 		return err

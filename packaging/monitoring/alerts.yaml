@@ -79,3 +79,19 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} cannot load the changed files of {{ $labels.setting }}"
+
+      # Only a node that leads counts, so the sum has each hold once.
+      - alert: DLMHoldsExpired
+        expr: sum by (job) (increase(dlm_server_holds_total{outcome="expired"}[5m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "A lock on {{ $labels.job }} expired without a release; run dlm history --lost"
+
+      - alert: DLMJournalFailing
+        expr: dlm_server_journal_failing == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its lock history"

@@ -80,4 +80,18 @@ var daemonMutants = []mutant{
 		new:  "time.Since(arrived)",
 		pkg:  "./internal/daemon/server", test: "^TestValidity",
 	},
+	{
+		name: "daemon/history-ignores-prefixes",
+		file: "internal/daemon/server/history_service.go",
+		old:  "return q, client.Authorize(access.Read, q.Key)",
+		new:  "return q, nil",
+		pkg:  "./internal/daemon/server", test: "^TestHistoryIsScopedToTheClient$",
+	},
+	{
+		name: "daemon/report-downgrades-the-lock",
+		file: "backends/raftlock/internal/state/holds.go",
+		old:  "Op{Kind: Downgrade, After: h.Token,",
+		new:  "Op{Kind: Downgrade, Token: h.Token, After: h.Token,",
+		pkg:  "./backends/raftlock/internal/state", test: "^TestRecordingChangesNoResult$",
+	},
 }

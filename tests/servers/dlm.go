@@ -81,7 +81,8 @@ func StartDLMOver(tb TB, store string) *DLM {
 	tb.Helper()
 	return startMembers(tb, memberSpec{what: "dlm", bin: sharedDLM(tb), count: 1}, func(i int, all []*DLM) {
 		d := all[i]
-		d.ready, d.argv = d.checkReady, func() []string { return []string{"serve", "--listen", d.Addr(), "--store", store} }
+		args := []string{"serve", "--listen", d.Addr(), "--store", store, "--journal", d.DataDir() + "-history.db"} // not in HOME
+		d.ready, d.argv = d.checkReady, func() []string { return args }
 	})[0]
 }
 

@@ -1164,8 +1164,10 @@ type ForceReleaseRequest struct {
 	// Optional. See BatchRequest.
 	Deadline       *NodeTime   `protobuf:"bytes,3,opt,name=deadline,proto3" json:"deadline,omitempty"`
 	OtherDeadlines []*NodeTime `protobuf:"bytes,4,rep,name=other_deadlines,json=otherDeadlines,proto3" json:"other_deadlines,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Who asks, such as user@host. The history shows it beside the client's name.
+	Label         string `protobuf:"bytes,5,opt,name=label,proto3" json:"label,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ForceReleaseRequest) Reset() {
@@ -1224,6 +1226,13 @@ func (x *ForceReleaseRequest) GetOtherDeadlines() []*NodeTime {
 		return x.OtherDeadlines
 	}
 	return nil
+}
+
+func (x *ForceReleaseRequest) GetLabel() string {
+	if x != nil {
+		return x.Label
+	}
+	return ""
 }
 
 type ForceReleaseResponse struct {
@@ -3917,6 +3926,588 @@ func (x *RestoreResponse) GetPausedBefore() *durationpb.Duration {
 	return nil
 }
 
+// QueryRequest selects the holds that match all fields that are set.
+type QueryRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The whole key.
+	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The key has one of these prefixes. At most 64.
+	Prefixes []string `protobuf:"bytes,2,rep,name=prefixes,proto3" json:"prefixes,omitempty"`
+	// Any part of the owner or the client's name, in any case.
+	Holder string `protobuf:"bytes,3,opt,name=holder,proto3" json:"holder,omitempty"`
+	// Any part of the key, the owner or the client's name, in any case.
+	Search string `protobuf:"bytes,4,opt,name=search,proto3" json:"search,omitempty"`
+	// The hold lasted for any part of this period. Equal values select an instant.
+	Since *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=since,proto3" json:"since,omitempty"`
+	Until *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=until,proto3" json:"until,omitempty"`
+	// The hold expired, was forced or was lost.
+	Lost bool `protobuf:"varint,7,opt,name=lost,proto3" json:"lost,omitempty"`
+	// Default: 100. Maximum: 1,000.
+	Limit int32 `protobuf:"varint,8,opt,name=limit,proto3" json:"limit,omitempty"`
+	// The next_after of the previous page.
+	After         string `protobuf:"bytes,9,opt,name=after,proto3" json:"after,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QueryRequest) Reset() {
+	*x = QueryRequest{}
+	mi := &file_dlm_v1_dlm_proto_msgTypes[55]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QueryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QueryRequest) ProtoMessage() {}
+
+func (x *QueryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_dlm_v1_dlm_proto_msgTypes[55]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
+func (*QueryRequest) Descriptor() ([]byte, []int) {
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{55}
+}
+
+func (x *QueryRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *QueryRequest) GetPrefixes() []string {
+	if x != nil {
+		return x.Prefixes
+	}
+	return nil
+}
+
+func (x *QueryRequest) GetHolder() string {
+	if x != nil {
+		return x.Holder
+	}
+	return ""
+}
+
+func (x *QueryRequest) GetSearch() string {
+	if x != nil {
+		return x.Search
+	}
+	return ""
+}
+
+func (x *QueryRequest) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *QueryRequest) GetUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Until
+	}
+	return nil
+}
+
+func (x *QueryRequest) GetLost() bool {
+	if x != nil {
+		return x.Lost
+	}
+	return false
+}
+
+func (x *QueryRequest) GetLimit() int32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *QueryRequest) GetAfter() string {
+	if x != nil {
+		return x.After
+	}
+	return ""
+}
+
+type QueryResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The latest start first.
+	Holds []*Hold `protobuf:"bytes,1,rep,name=holds,proto3" json:"holds,omitempty"`
+	// Where the period of this page may have further holds, latest first.
+	Gaps []*Gap `protobuf:"bytes,2,rep,name=gaps,proto3" json:"gaps,omitempty"`
+	// Empty on the last page.
+	NextAfter string `protobuf:"bytes,3,opt,name=next_after,json=nextAfter,proto3" json:"next_after,omitempty"`
+	// Outside the gaps, the journal has every hold of the store.
+	Complete      bool `protobuf:"varint,4,opt,name=complete,proto3" json:"complete,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QueryResponse) Reset() {
+	*x = QueryResponse{}
+	mi := &file_dlm_v1_dlm_proto_msgTypes[56]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QueryResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QueryResponse) ProtoMessage() {}
+
+func (x *QueryResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_dlm_v1_dlm_proto_msgTypes[56]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QueryResponse.ProtoReflect.Descriptor instead.
+func (*QueryResponse) Descriptor() ([]byte, []int) {
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{56}
+}
+
+func (x *QueryResponse) GetHolds() []*Hold {
+	if x != nil {
+		return x.Holds
+	}
+	return nil
+}
+
+func (x *QueryResponse) GetGaps() []*Gap {
+	if x != nil {
+		return x.Gaps
+	}
+	return nil
+}
+
+func (x *QueryResponse) GetNextAfter() string {
+	if x != nil {
+		return x.NextAfter
+	}
+	return ""
+}
+
+func (x *QueryResponse) GetComplete() bool {
+	if x != nil {
+		return x.Complete
+	}
+	return false
+}
+
+// Hold is one grant of a key, from its start to its end.
+type Hold struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Token int64                  `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
+	Owner string                 `protobuf:"bytes,3,opt,name=owner,proto3" json:"owner,omitempty"`
+	// The part of the owner that names the holder.
+	Label  string `protobuf:"bytes,4,opt,name=label,proto3" json:"label,omitempty"`
+	Client string `protobuf:"bytes,5,opt,name=client,proto3" json:"client,omitempty"`
+	Mode   Mode   `protobuf:"varint,6,opt,name=mode,proto3,enum=dlm.v1.Mode" json:"mode,omitempty"`
+	// Zero if it is unknown.
+	Permits int32                `protobuf:"varint,7,opt,name=permits,proto3" json:"permits,omitempty"`
+	Ttl     *durationpb.Duration `protobuf:"bytes,8,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	// The time in the queue.
+	Waited *durationpb.Duration   `protobuf:"bytes,9,opt,name=waited,proto3" json:"waited,omitempty"`
+	Start  *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=start,proto3" json:"start,omitempty"`
+	// Unset while the lock is held. For "unknown", the last time that it was known to be.
+	End *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=end,proto3" json:"end,omitempty"`
+	// "held", "released", "expired", "forced", "lost" or "unknown".
+	Outcome string `protobuf:"bytes,12,opt,name=outcome,proto3" json:"outcome,omitempty"`
+	// Nobody saw the end. The outcome and the end follow from the TTL.
+	Presumed bool   `protobuf:"varint,13,opt,name=presumed,proto3" json:"presumed,omitempty"`
+	Reason   string `protobuf:"bytes,14,opt,name=reason,proto3" json:"reason,omitempty"`
+	ForcedBy string `protobuf:"bytes,15,opt,name=forced_by,json=forcedBy,proto3" json:"forced_by,omitempty"`
+	// That of the command that dlm run started.
+	ExitStatus *int32 `protobuf:"varint,16,opt,name=exit_status,json=exitStatus,proto3,oneof" json:"exit_status,omitempty"`
+	// The start was not recorded. The hold began no later than start.
+	StartUnknown bool `protobuf:"varint,17,opt,name=start_unknown,json=startUnknown,proto3" json:"start_unknown,omitempty"`
+	// Set if nobody renews the lease, and it ends at this time.
+	Expires *timestamppb.Timestamp `protobuf:"bytes,18,opt,name=expires,proto3" json:"expires,omitempty"`
+	// The holder meant the lease to expire. The query's "lost" leaves that expiry out.
+	Planned       bool `protobuf:"varint,19,opt,name=planned,proto3" json:"planned,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Hold) Reset() {
+	*x = Hold{}
+	mi := &file_dlm_v1_dlm_proto_msgTypes[57]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Hold) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Hold) ProtoMessage() {}
+
+func (x *Hold) ProtoReflect() protoreflect.Message {
+	mi := &file_dlm_v1_dlm_proto_msgTypes[57]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Hold.ProtoReflect.Descriptor instead.
+func (*Hold) Descriptor() ([]byte, []int) {
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{57}
+}
+
+func (x *Hold) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *Hold) GetToken() int64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *Hold) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *Hold) GetLabel() string {
+	if x != nil {
+		return x.Label
+	}
+	return ""
+}
+
+func (x *Hold) GetClient() string {
+	if x != nil {
+		return x.Client
+	}
+	return ""
+}
+
+func (x *Hold) GetMode() Mode {
+	if x != nil {
+		return x.Mode
+	}
+	return Mode_MODE_UNSPECIFIED
+}
+
+func (x *Hold) GetPermits() int32 {
+	if x != nil {
+		return x.Permits
+	}
+	return 0
+}
+
+func (x *Hold) GetTtl() *durationpb.Duration {
+	if x != nil {
+		return x.Ttl
+	}
+	return nil
+}
+
+func (x *Hold) GetWaited() *durationpb.Duration {
+	if x != nil {
+		return x.Waited
+	}
+	return nil
+}
+
+func (x *Hold) GetStart() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *Hold) GetEnd() *timestamppb.Timestamp {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *Hold) GetOutcome() string {
+	if x != nil {
+		return x.Outcome
+	}
+	return ""
+}
+
+func (x *Hold) GetPresumed() bool {
+	if x != nil {
+		return x.Presumed
+	}
+	return false
+}
+
+func (x *Hold) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *Hold) GetForcedBy() string {
+	if x != nil {
+		return x.ForcedBy
+	}
+	return ""
+}
+
+func (x *Hold) GetExitStatus() int32 {
+	if x != nil && x.ExitStatus != nil {
+		return *x.ExitStatus
+	}
+	return 0
+}
+
+func (x *Hold) GetStartUnknown() bool {
+	if x != nil {
+		return x.StartUnknown
+	}
+	return false
+}
+
+func (x *Hold) GetExpires() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Expires
+	}
+	return nil
+}
+
+func (x *Hold) GetPlanned() bool {
+	if x != nil {
+		return x.Planned
+	}
+	return false
+}
+
+// Gap is a period in which the absence of a record proves nothing.
+type Gap struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// "counted", "dropped", "offline" or "before".
+	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// Unset for "before".
+	From *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
+	To   *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
+	// How many holds are missing, of all keys. Zero if that is unknown, or the client has prefixes.
+	Holds         int64 `protobuf:"varint,4,opt,name=holds,proto3" json:"holds,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Gap) Reset() {
+	*x = Gap{}
+	mi := &file_dlm_v1_dlm_proto_msgTypes[58]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Gap) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Gap) ProtoMessage() {}
+
+func (x *Gap) ProtoReflect() protoreflect.Message {
+	mi := &file_dlm_v1_dlm_proto_msgTypes[58]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Gap.ProtoReflect.Descriptor instead.
+func (*Gap) Descriptor() ([]byte, []int) {
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{58}
+}
+
+func (x *Gap) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Gap) GetFrom() *timestamppb.Timestamp {
+	if x != nil {
+		return x.From
+	}
+	return nil
+}
+
+func (x *Gap) GetTo() *timestamppb.Timestamp {
+	if x != nil {
+		return x.To
+	}
+	return nil
+}
+
+func (x *Gap) GetHolds() int64 {
+	if x != nil {
+		return x.Holds
+	}
+	return 0
+}
+
+type ReportRequest struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Key        string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Owner      string                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
+	Token      int64                  `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
+	ExitStatus *int32                 `protobuf:"varint,4,opt,name=exit_status,json=exitStatus,proto3,oneof" json:"exit_status,omitempty"`
+	// If set, the holder lost the lock for this reason. At most 256 bytes.
+	LossReason string `protobuf:"bytes,5,opt,name=loss_reason,json=lossReason,proto3" json:"loss_reason,omitempty"`
+	// The holder is done, and leaves the lease to run out. Its expiry is no loss.
+	PlannedExpiry bool `protobuf:"varint,6,opt,name=planned_expiry,json=plannedExpiry,proto3" json:"planned_expiry,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportRequest) Reset() {
+	*x = ReportRequest{}
+	mi := &file_dlm_v1_dlm_proto_msgTypes[59]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportRequest) ProtoMessage() {}
+
+func (x *ReportRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_dlm_v1_dlm_proto_msgTypes[59]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportRequest.ProtoReflect.Descriptor instead.
+func (*ReportRequest) Descriptor() ([]byte, []int) {
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{59}
+}
+
+func (x *ReportRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *ReportRequest) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *ReportRequest) GetToken() int64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *ReportRequest) GetExitStatus() int32 {
+	if x != nil && x.ExitStatus != nil {
+		return *x.ExitStatus
+	}
+	return 0
+}
+
+func (x *ReportRequest) GetLossReason() string {
+	if x != nil {
+		return x.LossReason
+	}
+	return ""
+}
+
+func (x *ReportRequest) GetPlannedExpiry() bool {
+	if x != nil {
+		return x.PlannedExpiry
+	}
+	return false
+}
+
+type ReportResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportResponse) Reset() {
+	*x = ReportResponse{}
+	mi := &file_dlm_v1_dlm_proto_msgTypes[60]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportResponse) ProtoMessage() {}
+
+func (x *ReportResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_dlm_v1_dlm_proto_msgTypes[60]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportResponse.ProtoReflect.Descriptor instead.
+func (*ReportResponse) Descriptor() ([]byte, []int) {
+	return file_dlm_v1_dlm_proto_rawDescGZIP(), []int{60}
+}
+
 type Deadlock_Wait struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Owner         string                 `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
@@ -3927,7 +4518,7 @@ type Deadlock_Wait struct {
 
 func (x *Deadlock_Wait) Reset() {
 	*x = Deadlock_Wait{}
-	mi := &file_dlm_v1_dlm_proto_msgTypes[55]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3939,7 +4530,7 @@ func (x *Deadlock_Wait) String() string {
 func (*Deadlock_Wait) ProtoMessage() {}
 
 func (x *Deadlock_Wait) ProtoReflect() protoreflect.Message {
-	mi := &file_dlm_v1_dlm_proto_msgTypes[55]
+	mi := &file_dlm_v1_dlm_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4048,12 +4639,13 @@ const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\fListResponse\x12%\n" +
 	"\x05locks\x18\x01 \x03(\v2\x0f.dlm.v1.KeyInfoR\x05locks\x12\x1d\n" +
 	"\n" +
-	"next_after\x18\x02 \x01(\tR\tnextAfter\"\xa6\x01\n" +
+	"next_after\x18\x02 \x01(\tR\tnextAfter\"\xbc\x01\n" +
 	"\x13ForceReleaseRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x03R\x05token\x12,\n" +
 	"\bdeadline\x18\x03 \x01(\v2\x10.dlm.v1.NodeTimeR\bdeadline\x129\n" +
-	"\x0fother_deadlines\x18\x04 \x03(\v2\x10.dlm.v1.NodeTimeR\x0eotherDeadlines\"@\n" +
+	"\x0fother_deadlines\x18\x04 \x03(\v2\x10.dlm.v1.NodeTimeR\x0eotherDeadlines\x12\x14\n" +
+	"\x05label\x18\x05 \x01(\tR\x05label\"@\n" +
 	"\x14ForceReleaseResponse\x12(\n" +
 	"\aremoved\x18\x01 \x03(\v2\x0e.dlm.v1.HolderR\aremoved\"\x89\x01\n" +
 	"\aKeyInfo\x12\x10\n" +
@@ -4263,7 +4855,62 @@ const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\vgrant_delay\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\n" +
 	"grantDelay\x12>\n" +
 	"\rgrants_paused\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\fgrantsPaused\x12>\n" +
-	"\rpaused_before\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\fpausedBefore*A\n" +
+	"\rpaused_before\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\fpausedBefore\"\x90\x02\n" +
+	"\fQueryRequest\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x1a\n" +
+	"\bprefixes\x18\x02 \x03(\tR\bprefixes\x12\x16\n" +
+	"\x06holder\x18\x03 \x01(\tR\x06holder\x12\x16\n" +
+	"\x06search\x18\x04 \x01(\tR\x06search\x120\n" +
+	"\x05since\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x120\n" +
+	"\x05until\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\x12\n" +
+	"\x04lost\x18\a \x01(\bR\x04lost\x12\x14\n" +
+	"\x05limit\x18\b \x01(\x05R\x05limit\x12\x14\n" +
+	"\x05after\x18\t \x01(\tR\x05after\"\x8f\x01\n" +
+	"\rQueryResponse\x12\"\n" +
+	"\x05holds\x18\x01 \x03(\v2\f.dlm.v1.HoldR\x05holds\x12\x1f\n" +
+	"\x04gaps\x18\x02 \x03(\v2\v.dlm.v1.GapR\x04gaps\x12\x1d\n" +
+	"\n" +
+	"next_after\x18\x03 \x01(\tR\tnextAfter\x12\x1a\n" +
+	"\bcomplete\x18\x04 \x01(\bR\bcomplete\"\x84\x05\n" +
+	"\x04Hold\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05token\x18\x02 \x01(\x03R\x05token\x12\x14\n" +
+	"\x05owner\x18\x03 \x01(\tR\x05owner\x12\x14\n" +
+	"\x05label\x18\x04 \x01(\tR\x05label\x12\x16\n" +
+	"\x06client\x18\x05 \x01(\tR\x06client\x12 \n" +
+	"\x04mode\x18\x06 \x01(\x0e2\f.dlm.v1.ModeR\x04mode\x12\x18\n" +
+	"\apermits\x18\a \x01(\x05R\apermits\x12+\n" +
+	"\x03ttl\x18\b \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x121\n" +
+	"\x06waited\x18\t \x01(\v2\x19.google.protobuf.DurationR\x06waited\x120\n" +
+	"\x05start\x18\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\x05start\x12,\n" +
+	"\x03end\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\x03end\x12\x18\n" +
+	"\aoutcome\x18\f \x01(\tR\aoutcome\x12\x1a\n" +
+	"\bpresumed\x18\r \x01(\bR\bpresumed\x12\x16\n" +
+	"\x06reason\x18\x0e \x01(\tR\x06reason\x12\x1b\n" +
+	"\tforced_by\x18\x0f \x01(\tR\bforcedBy\x12$\n" +
+	"\vexit_status\x18\x10 \x01(\x05H\x00R\n" +
+	"exitStatus\x88\x01\x01\x12#\n" +
+	"\rstart_unknown\x18\x11 \x01(\bR\fstartUnknown\x124\n" +
+	"\aexpires\x18\x12 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires\x12\x18\n" +
+	"\aplanned\x18\x13 \x01(\bR\aplannedB\x0e\n" +
+	"\f_exit_status\"\x8b\x01\n" +
+	"\x03Gap\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12.\n" +
+	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
+	"\x02to\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x02to\x12\x14\n" +
+	"\x05holds\x18\x04 \x01(\x03R\x05holds\"\xcb\x01\n" +
+	"\rReportRequest\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
+	"\x05token\x18\x03 \x01(\x03R\x05token\x12$\n" +
+	"\vexit_status\x18\x04 \x01(\x05H\x00R\n" +
+	"exitStatus\x88\x01\x01\x12\x1f\n" +
+	"\vloss_reason\x18\x05 \x01(\tR\n" +
+	"lossReason\x12%\n" +
+	"\x0eplanned_expiry\x18\x06 \x01(\bR\rplannedExpiryB\x0e\n" +
+	"\f_exit_status\"\x10\n" +
+	"\x0eReportResponse*A\n" +
 	"\x04Mode\x12\x14\n" +
 	"\x10MODE_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eMODE_EXCLUSIVE\x10\x01\x12\x0f\n" +
@@ -4301,7 +4948,10 @@ const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\fRemoveMember\x12\x1b.dlm.v1.RemoveMemberRequest\x1a\x1c.dlm.v1.RemoveMemberResponse\x12[\n" +
 	"\x12TransferLeadership\x12!.dlm.v1.TransferLeadershipRequest\x1a\".dlm.v1.TransferLeadershipResponse\x12?\n" +
 	"\bSnapshot\x12\x17.dlm.v1.SnapshotRequest\x1a\x18.dlm.v1.SnapshotResponse0\x01\x12:\n" +
-	"\aRestore\x12\x16.dlm.v1.RestoreRequest\x1a\x17.dlm.v1.RestoreResponseB(Z&github.com/go-dlm/dlm/api/dlm/v1;dlmv1b\x06proto3"
+	"\aRestore\x12\x16.dlm.v1.RestoreRequest\x1a\x17.dlm.v1.RestoreResponse2\x7f\n" +
+	"\x0eHistoryService\x124\n" +
+	"\x05Query\x12\x14.dlm.v1.QueryRequest\x1a\x15.dlm.v1.QueryResponse\x127\n" +
+	"\x06Report\x12\x15.dlm.v1.ReportRequest\x1a\x16.dlm.v1.ReportResponseB(Z&github.com/go-dlm/dlm/api/dlm/v1;dlmv1b\x06proto3"
 
 var (
 	file_dlm_v1_dlm_proto_rawDescOnce sync.Once
@@ -4316,7 +4966,7 @@ func file_dlm_v1_dlm_proto_rawDescGZIP() []byte {
 }
 
 var file_dlm_v1_dlm_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_dlm_v1_dlm_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
+var file_dlm_v1_dlm_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
 var file_dlm_v1_dlm_proto_goTypes = []any{
 	(Mode)(0),                          // 0: dlm.v1.Mode
 	(Reason)(0),                        // 1: dlm.v1.Reason
@@ -4376,131 +5026,153 @@ var file_dlm_v1_dlm_proto_goTypes = []any{
 	(*RestoreRequest)(nil),             // 55: dlm.v1.RestoreRequest
 	(*BackupSource)(nil),               // 56: dlm.v1.BackupSource
 	(*RestoreResponse)(nil),            // 57: dlm.v1.RestoreResponse
-	(*Deadlock_Wait)(nil),              // 58: dlm.v1.Deadlock.Wait
-	(*durationpb.Duration)(nil),        // 59: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),      // 60: google.protobuf.Timestamp
+	(*QueryRequest)(nil),               // 58: dlm.v1.QueryRequest
+	(*QueryResponse)(nil),              // 59: dlm.v1.QueryResponse
+	(*Hold)(nil),                       // 60: dlm.v1.Hold
+	(*Gap)(nil),                        // 61: dlm.v1.Gap
+	(*ReportRequest)(nil),              // 62: dlm.v1.ReportRequest
+	(*ReportResponse)(nil),             // 63: dlm.v1.ReportResponse
+	(*Deadlock_Wait)(nil),              // 64: dlm.v1.Deadlock.Wait
+	(*durationpb.Duration)(nil),        // 65: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),      // 66: google.protobuf.Timestamp
 }
 var file_dlm_v1_dlm_proto_depIdxs = []int32{
-	59, // 0: dlm.v1.TryLockRequest.ttl:type_name -> google.protobuf.Duration
-	0,  // 1: dlm.v1.TryLockRequest.mode:type_name -> dlm.v1.Mode
-	59, // 2: dlm.v1.TryLockResponse.ttl:type_name -> google.protobuf.Duration
-	59, // 3: dlm.v1.TryLockResponse.valid_for:type_name -> google.protobuf.Duration
-	59, // 4: dlm.v1.AcquireRequest.ttl:type_name -> google.protobuf.Duration
-	0,  // 5: dlm.v1.AcquireRequest.mode:type_name -> dlm.v1.Mode
-	59, // 6: dlm.v1.AcquireRequest.wait:type_name -> google.protobuf.Duration
-	59, // 7: dlm.v1.AcquireResponse.ttl:type_name -> google.protobuf.Duration
-	59, // 8: dlm.v1.AcquireResponse.valid_for:type_name -> google.protobuf.Duration
-	59, // 9: dlm.v1.ExtendRequest.ttl:type_name -> google.protobuf.Duration
-	8,  // 10: dlm.v1.ExtendRequest.locks:type_name -> dlm.v1.Renewal
-	59, // 11: dlm.v1.Renewal.ttl:type_name -> google.protobuf.Duration
-	59, // 12: dlm.v1.ExtendResponse.ttl:type_name -> google.protobuf.Duration
-	59, // 13: dlm.v1.ExtendResponse.valid_for:type_name -> google.protobuf.Duration
-	10, // 14: dlm.v1.ExtendResponse.results:type_name -> dlm.v1.RenewalResult
-	59, // 15: dlm.v1.RenewalResult.ttl:type_name -> google.protobuf.Duration
-	59, // 16: dlm.v1.RenewalResult.valid_for:type_name -> google.protobuf.Duration
-	22, // 17: dlm.v1.RenewalResult.error:type_name -> dlm.v1.Error
-	19, // 18: dlm.v1.GetResponse.lock:type_name -> dlm.v1.KeyInfo
-	19, // 19: dlm.v1.ListResponse.locks:type_name -> dlm.v1.KeyInfo
-	27, // 20: dlm.v1.ForceReleaseRequest.deadline:type_name -> dlm.v1.NodeTime
-	27, // 21: dlm.v1.ForceReleaseRequest.other_deadlines:type_name -> dlm.v1.NodeTime
-	20, // 22: dlm.v1.ForceReleaseResponse.removed:type_name -> dlm.v1.Holder
-	20, // 23: dlm.v1.KeyInfo.holders:type_name -> dlm.v1.Holder
-	21, // 24: dlm.v1.KeyInfo.waiters:type_name -> dlm.v1.Waiter
-	0,  // 25: dlm.v1.Holder.mode:type_name -> dlm.v1.Mode
-	59, // 26: dlm.v1.Holder.ttl:type_name -> google.protobuf.Duration
-	59, // 27: dlm.v1.Holder.held:type_name -> google.protobuf.Duration
-	59, // 28: dlm.v1.Holder.remaining:type_name -> google.protobuf.Duration
-	0,  // 29: dlm.v1.Waiter.mode:type_name -> dlm.v1.Mode
-	59, // 30: dlm.v1.Waiter.waiting:type_name -> google.protobuf.Duration
-	1,  // 31: dlm.v1.Error.reason:type_name -> dlm.v1.Reason
-	23, // 32: dlm.v1.Error.held:type_name -> dlm.v1.Held
-	24, // 33: dlm.v1.Error.lost:type_name -> dlm.v1.Lost
-	25, // 34: dlm.v1.Error.permits_mismatch:type_name -> dlm.v1.PermitsMismatch
-	26, // 35: dlm.v1.Error.deadlock:type_name -> dlm.v1.Deadlock
-	20, // 36: dlm.v1.Error.removed:type_name -> dlm.v1.Holder
-	59, // 37: dlm.v1.Held.remaining:type_name -> google.protobuf.Duration
-	59, // 38: dlm.v1.Held.resume_within:type_name -> google.protobuf.Duration
-	58, // 39: dlm.v1.Deadlock.cycle:type_name -> dlm.v1.Deadlock.Wait
-	59, // 40: dlm.v1.NodeTime.uptime:type_name -> google.protobuf.Duration
-	30, // 41: dlm.v1.InfoResponse.properties:type_name -> dlm.v1.Properties
-	27, // 42: dlm.v1.InfoResponse.now:type_name -> dlm.v1.NodeTime
-	59, // 43: dlm.v1.Properties.min_ttl:type_name -> google.protobuf.Duration
-	59, // 44: dlm.v1.Properties.liveness_window:type_name -> google.protobuf.Duration
-	59, // 45: dlm.v1.Properties.poll_interval:type_name -> google.protobuf.Duration
-	33, // 46: dlm.v1.BatchRequest.steps:type_name -> dlm.v1.Step
-	27, // 47: dlm.v1.BatchRequest.deadline:type_name -> dlm.v1.NodeTime
-	59, // 48: dlm.v1.BatchRequest.liveness_window:type_name -> google.protobuf.Duration
-	27, // 49: dlm.v1.BatchRequest.other_deadlines:type_name -> dlm.v1.NodeTime
-	34, // 50: dlm.v1.BatchResponse.results:type_name -> dlm.v1.StepResult
-	27, // 51: dlm.v1.BatchResponse.now:type_name -> dlm.v1.NodeTime
-	35, // 52: dlm.v1.Step.acquire:type_name -> dlm.v1.Claim
-	36, // 53: dlm.v1.Step.acquire_all:type_name -> dlm.v1.Claims
-	37, // 54: dlm.v1.Step.extend:type_name -> dlm.v1.Lease
-	37, // 55: dlm.v1.Step.release:type_name -> dlm.v1.Lease
-	37, // 56: dlm.v1.Step.downgrade:type_name -> dlm.v1.Lease
-	37, // 57: dlm.v1.StepResult.leases:type_name -> dlm.v1.Lease
-	22, // 58: dlm.v1.StepResult.error:type_name -> dlm.v1.Error
-	59, // 59: dlm.v1.Claim.ttl:type_name -> google.protobuf.Duration
-	0,  // 60: dlm.v1.Claim.mode:type_name -> dlm.v1.Mode
-	35, // 61: dlm.v1.Claims.claims:type_name -> dlm.v1.Claim
-	59, // 62: dlm.v1.Lease.ttl:type_name -> google.protobuf.Duration
-	0,  // 63: dlm.v1.Lease.mode:type_name -> dlm.v1.Mode
-	59, // 64: dlm.v1.Lease.age:type_name -> google.protobuf.Duration
-	40, // 65: dlm.v1.ListenResponse.events:type_name -> dlm.v1.Event
-	2,  // 66: dlm.v1.Event.kind:type_name -> dlm.v1.Event.Kind
-	37, // 67: dlm.v1.Event.lease:type_name -> dlm.v1.Lease
-	22, // 68: dlm.v1.Event.error:type_name -> dlm.v1.Error
-	43, // 69: dlm.v1.CheckResponse.findings:type_name -> dlm.v1.Finding
-	46, // 70: dlm.v1.StatusResponse.members:type_name -> dlm.v1.Member
-	59, // 71: dlm.v1.StatusResponse.grants_paused:type_name -> google.protobuf.Duration
-	46, // 72: dlm.v1.AddMemberResponse.member:type_name -> dlm.v1.Member
-	59, // 73: dlm.v1.RestoreRequest.grant_delay:type_name -> google.protobuf.Duration
-	56, // 74: dlm.v1.RestoreRequest.source:type_name -> dlm.v1.BackupSource
-	59, // 75: dlm.v1.RestoreRequest.shorten_pause_to:type_name -> google.protobuf.Duration
-	59, // 76: dlm.v1.BackupSource.longest_lease:type_name -> google.protobuf.Duration
-	60, // 77: dlm.v1.BackupSource.taken:type_name -> google.protobuf.Timestamp
-	59, // 78: dlm.v1.RestoreResponse.grant_delay:type_name -> google.protobuf.Duration
-	59, // 79: dlm.v1.RestoreResponse.grants_paused:type_name -> google.protobuf.Duration
-	59, // 80: dlm.v1.RestoreResponse.paused_before:type_name -> google.protobuf.Duration
-	3,  // 81: dlm.v1.LockService.TryLock:input_type -> dlm.v1.TryLockRequest
-	5,  // 82: dlm.v1.LockService.Acquire:input_type -> dlm.v1.AcquireRequest
-	7,  // 83: dlm.v1.LockService.Extend:input_type -> dlm.v1.ExtendRequest
-	11, // 84: dlm.v1.LockService.Release:input_type -> dlm.v1.ReleaseRequest
-	13, // 85: dlm.v1.LockService.Get:input_type -> dlm.v1.GetRequest
-	15, // 86: dlm.v1.LockService.List:input_type -> dlm.v1.ListRequest
-	17, // 87: dlm.v1.LockService.ForceRelease:input_type -> dlm.v1.ForceReleaseRequest
-	28, // 88: dlm.v1.DriverService.Info:input_type -> dlm.v1.InfoRequest
-	31, // 89: dlm.v1.DriverService.Batch:input_type -> dlm.v1.BatchRequest
-	38, // 90: dlm.v1.DriverService.Listen:input_type -> dlm.v1.ListenRequest
-	41, // 91: dlm.v1.DriverService.Check:input_type -> dlm.v1.CheckRequest
-	44, // 92: dlm.v1.ClusterService.Status:input_type -> dlm.v1.StatusRequest
-	47, // 93: dlm.v1.ClusterService.AddMember:input_type -> dlm.v1.AddMemberRequest
-	49, // 94: dlm.v1.ClusterService.RemoveMember:input_type -> dlm.v1.RemoveMemberRequest
-	51, // 95: dlm.v1.ClusterService.TransferLeadership:input_type -> dlm.v1.TransferLeadershipRequest
-	53, // 96: dlm.v1.ClusterService.Snapshot:input_type -> dlm.v1.SnapshotRequest
-	55, // 97: dlm.v1.ClusterService.Restore:input_type -> dlm.v1.RestoreRequest
-	4,  // 98: dlm.v1.LockService.TryLock:output_type -> dlm.v1.TryLockResponse
-	6,  // 99: dlm.v1.LockService.Acquire:output_type -> dlm.v1.AcquireResponse
-	9,  // 100: dlm.v1.LockService.Extend:output_type -> dlm.v1.ExtendResponse
-	12, // 101: dlm.v1.LockService.Release:output_type -> dlm.v1.ReleaseResponse
-	14, // 102: dlm.v1.LockService.Get:output_type -> dlm.v1.GetResponse
-	16, // 103: dlm.v1.LockService.List:output_type -> dlm.v1.ListResponse
-	18, // 104: dlm.v1.LockService.ForceRelease:output_type -> dlm.v1.ForceReleaseResponse
-	29, // 105: dlm.v1.DriverService.Info:output_type -> dlm.v1.InfoResponse
-	32, // 106: dlm.v1.DriverService.Batch:output_type -> dlm.v1.BatchResponse
-	39, // 107: dlm.v1.DriverService.Listen:output_type -> dlm.v1.ListenResponse
-	42, // 108: dlm.v1.DriverService.Check:output_type -> dlm.v1.CheckResponse
-	45, // 109: dlm.v1.ClusterService.Status:output_type -> dlm.v1.StatusResponse
-	48, // 110: dlm.v1.ClusterService.AddMember:output_type -> dlm.v1.AddMemberResponse
-	50, // 111: dlm.v1.ClusterService.RemoveMember:output_type -> dlm.v1.RemoveMemberResponse
-	52, // 112: dlm.v1.ClusterService.TransferLeadership:output_type -> dlm.v1.TransferLeadershipResponse
-	54, // 113: dlm.v1.ClusterService.Snapshot:output_type -> dlm.v1.SnapshotResponse
-	57, // 114: dlm.v1.ClusterService.Restore:output_type -> dlm.v1.RestoreResponse
-	98, // [98:115] is the sub-list for method output_type
-	81, // [81:98] is the sub-list for method input_type
-	81, // [81:81] is the sub-list for extension type_name
-	81, // [81:81] is the sub-list for extension extendee
-	0,  // [0:81] is the sub-list for field type_name
+	65,  // 0: dlm.v1.TryLockRequest.ttl:type_name -> google.protobuf.Duration
+	0,   // 1: dlm.v1.TryLockRequest.mode:type_name -> dlm.v1.Mode
+	65,  // 2: dlm.v1.TryLockResponse.ttl:type_name -> google.protobuf.Duration
+	65,  // 3: dlm.v1.TryLockResponse.valid_for:type_name -> google.protobuf.Duration
+	65,  // 4: dlm.v1.AcquireRequest.ttl:type_name -> google.protobuf.Duration
+	0,   // 5: dlm.v1.AcquireRequest.mode:type_name -> dlm.v1.Mode
+	65,  // 6: dlm.v1.AcquireRequest.wait:type_name -> google.protobuf.Duration
+	65,  // 7: dlm.v1.AcquireResponse.ttl:type_name -> google.protobuf.Duration
+	65,  // 8: dlm.v1.AcquireResponse.valid_for:type_name -> google.protobuf.Duration
+	65,  // 9: dlm.v1.ExtendRequest.ttl:type_name -> google.protobuf.Duration
+	8,   // 10: dlm.v1.ExtendRequest.locks:type_name -> dlm.v1.Renewal
+	65,  // 11: dlm.v1.Renewal.ttl:type_name -> google.protobuf.Duration
+	65,  // 12: dlm.v1.ExtendResponse.ttl:type_name -> google.protobuf.Duration
+	65,  // 13: dlm.v1.ExtendResponse.valid_for:type_name -> google.protobuf.Duration
+	10,  // 14: dlm.v1.ExtendResponse.results:type_name -> dlm.v1.RenewalResult
+	65,  // 15: dlm.v1.RenewalResult.ttl:type_name -> google.protobuf.Duration
+	65,  // 16: dlm.v1.RenewalResult.valid_for:type_name -> google.protobuf.Duration
+	22,  // 17: dlm.v1.RenewalResult.error:type_name -> dlm.v1.Error
+	19,  // 18: dlm.v1.GetResponse.lock:type_name -> dlm.v1.KeyInfo
+	19,  // 19: dlm.v1.ListResponse.locks:type_name -> dlm.v1.KeyInfo
+	27,  // 20: dlm.v1.ForceReleaseRequest.deadline:type_name -> dlm.v1.NodeTime
+	27,  // 21: dlm.v1.ForceReleaseRequest.other_deadlines:type_name -> dlm.v1.NodeTime
+	20,  // 22: dlm.v1.ForceReleaseResponse.removed:type_name -> dlm.v1.Holder
+	20,  // 23: dlm.v1.KeyInfo.holders:type_name -> dlm.v1.Holder
+	21,  // 24: dlm.v1.KeyInfo.waiters:type_name -> dlm.v1.Waiter
+	0,   // 25: dlm.v1.Holder.mode:type_name -> dlm.v1.Mode
+	65,  // 26: dlm.v1.Holder.ttl:type_name -> google.protobuf.Duration
+	65,  // 27: dlm.v1.Holder.held:type_name -> google.protobuf.Duration
+	65,  // 28: dlm.v1.Holder.remaining:type_name -> google.protobuf.Duration
+	0,   // 29: dlm.v1.Waiter.mode:type_name -> dlm.v1.Mode
+	65,  // 30: dlm.v1.Waiter.waiting:type_name -> google.protobuf.Duration
+	1,   // 31: dlm.v1.Error.reason:type_name -> dlm.v1.Reason
+	23,  // 32: dlm.v1.Error.held:type_name -> dlm.v1.Held
+	24,  // 33: dlm.v1.Error.lost:type_name -> dlm.v1.Lost
+	25,  // 34: dlm.v1.Error.permits_mismatch:type_name -> dlm.v1.PermitsMismatch
+	26,  // 35: dlm.v1.Error.deadlock:type_name -> dlm.v1.Deadlock
+	20,  // 36: dlm.v1.Error.removed:type_name -> dlm.v1.Holder
+	65,  // 37: dlm.v1.Held.remaining:type_name -> google.protobuf.Duration
+	65,  // 38: dlm.v1.Held.resume_within:type_name -> google.protobuf.Duration
+	64,  // 39: dlm.v1.Deadlock.cycle:type_name -> dlm.v1.Deadlock.Wait
+	65,  // 40: dlm.v1.NodeTime.uptime:type_name -> google.protobuf.Duration
+	30,  // 41: dlm.v1.InfoResponse.properties:type_name -> dlm.v1.Properties
+	27,  // 42: dlm.v1.InfoResponse.now:type_name -> dlm.v1.NodeTime
+	65,  // 43: dlm.v1.Properties.min_ttl:type_name -> google.protobuf.Duration
+	65,  // 44: dlm.v1.Properties.liveness_window:type_name -> google.protobuf.Duration
+	65,  // 45: dlm.v1.Properties.poll_interval:type_name -> google.protobuf.Duration
+	33,  // 46: dlm.v1.BatchRequest.steps:type_name -> dlm.v1.Step
+	27,  // 47: dlm.v1.BatchRequest.deadline:type_name -> dlm.v1.NodeTime
+	65,  // 48: dlm.v1.BatchRequest.liveness_window:type_name -> google.protobuf.Duration
+	27,  // 49: dlm.v1.BatchRequest.other_deadlines:type_name -> dlm.v1.NodeTime
+	34,  // 50: dlm.v1.BatchResponse.results:type_name -> dlm.v1.StepResult
+	27,  // 51: dlm.v1.BatchResponse.now:type_name -> dlm.v1.NodeTime
+	35,  // 52: dlm.v1.Step.acquire:type_name -> dlm.v1.Claim
+	36,  // 53: dlm.v1.Step.acquire_all:type_name -> dlm.v1.Claims
+	37,  // 54: dlm.v1.Step.extend:type_name -> dlm.v1.Lease
+	37,  // 55: dlm.v1.Step.release:type_name -> dlm.v1.Lease
+	37,  // 56: dlm.v1.Step.downgrade:type_name -> dlm.v1.Lease
+	37,  // 57: dlm.v1.StepResult.leases:type_name -> dlm.v1.Lease
+	22,  // 58: dlm.v1.StepResult.error:type_name -> dlm.v1.Error
+	65,  // 59: dlm.v1.Claim.ttl:type_name -> google.protobuf.Duration
+	0,   // 60: dlm.v1.Claim.mode:type_name -> dlm.v1.Mode
+	35,  // 61: dlm.v1.Claims.claims:type_name -> dlm.v1.Claim
+	65,  // 62: dlm.v1.Lease.ttl:type_name -> google.protobuf.Duration
+	0,   // 63: dlm.v1.Lease.mode:type_name -> dlm.v1.Mode
+	65,  // 64: dlm.v1.Lease.age:type_name -> google.protobuf.Duration
+	40,  // 65: dlm.v1.ListenResponse.events:type_name -> dlm.v1.Event
+	2,   // 66: dlm.v1.Event.kind:type_name -> dlm.v1.Event.Kind
+	37,  // 67: dlm.v1.Event.lease:type_name -> dlm.v1.Lease
+	22,  // 68: dlm.v1.Event.error:type_name -> dlm.v1.Error
+	43,  // 69: dlm.v1.CheckResponse.findings:type_name -> dlm.v1.Finding
+	46,  // 70: dlm.v1.StatusResponse.members:type_name -> dlm.v1.Member
+	65,  // 71: dlm.v1.StatusResponse.grants_paused:type_name -> google.protobuf.Duration
+	46,  // 72: dlm.v1.AddMemberResponse.member:type_name -> dlm.v1.Member
+	65,  // 73: dlm.v1.RestoreRequest.grant_delay:type_name -> google.protobuf.Duration
+	56,  // 74: dlm.v1.RestoreRequest.source:type_name -> dlm.v1.BackupSource
+	65,  // 75: dlm.v1.RestoreRequest.shorten_pause_to:type_name -> google.protobuf.Duration
+	65,  // 76: dlm.v1.BackupSource.longest_lease:type_name -> google.protobuf.Duration
+	66,  // 77: dlm.v1.BackupSource.taken:type_name -> google.protobuf.Timestamp
+	65,  // 78: dlm.v1.RestoreResponse.grant_delay:type_name -> google.protobuf.Duration
+	65,  // 79: dlm.v1.RestoreResponse.grants_paused:type_name -> google.protobuf.Duration
+	65,  // 80: dlm.v1.RestoreResponse.paused_before:type_name -> google.protobuf.Duration
+	66,  // 81: dlm.v1.QueryRequest.since:type_name -> google.protobuf.Timestamp
+	66,  // 82: dlm.v1.QueryRequest.until:type_name -> google.protobuf.Timestamp
+	60,  // 83: dlm.v1.QueryResponse.holds:type_name -> dlm.v1.Hold
+	61,  // 84: dlm.v1.QueryResponse.gaps:type_name -> dlm.v1.Gap
+	0,   // 85: dlm.v1.Hold.mode:type_name -> dlm.v1.Mode
+	65,  // 86: dlm.v1.Hold.ttl:type_name -> google.protobuf.Duration
+	65,  // 87: dlm.v1.Hold.waited:type_name -> google.protobuf.Duration
+	66,  // 88: dlm.v1.Hold.start:type_name -> google.protobuf.Timestamp
+	66,  // 89: dlm.v1.Hold.end:type_name -> google.protobuf.Timestamp
+	66,  // 90: dlm.v1.Hold.expires:type_name -> google.protobuf.Timestamp
+	66,  // 91: dlm.v1.Gap.from:type_name -> google.protobuf.Timestamp
+	66,  // 92: dlm.v1.Gap.to:type_name -> google.protobuf.Timestamp
+	3,   // 93: dlm.v1.LockService.TryLock:input_type -> dlm.v1.TryLockRequest
+	5,   // 94: dlm.v1.LockService.Acquire:input_type -> dlm.v1.AcquireRequest
+	7,   // 95: dlm.v1.LockService.Extend:input_type -> dlm.v1.ExtendRequest
+	11,  // 96: dlm.v1.LockService.Release:input_type -> dlm.v1.ReleaseRequest
+	13,  // 97: dlm.v1.LockService.Get:input_type -> dlm.v1.GetRequest
+	15,  // 98: dlm.v1.LockService.List:input_type -> dlm.v1.ListRequest
+	17,  // 99: dlm.v1.LockService.ForceRelease:input_type -> dlm.v1.ForceReleaseRequest
+	28,  // 100: dlm.v1.DriverService.Info:input_type -> dlm.v1.InfoRequest
+	31,  // 101: dlm.v1.DriverService.Batch:input_type -> dlm.v1.BatchRequest
+	38,  // 102: dlm.v1.DriverService.Listen:input_type -> dlm.v1.ListenRequest
+	41,  // 103: dlm.v1.DriverService.Check:input_type -> dlm.v1.CheckRequest
+	44,  // 104: dlm.v1.ClusterService.Status:input_type -> dlm.v1.StatusRequest
+	47,  // 105: dlm.v1.ClusterService.AddMember:input_type -> dlm.v1.AddMemberRequest
+	49,  // 106: dlm.v1.ClusterService.RemoveMember:input_type -> dlm.v1.RemoveMemberRequest
+	51,  // 107: dlm.v1.ClusterService.TransferLeadership:input_type -> dlm.v1.TransferLeadershipRequest
+	53,  // 108: dlm.v1.ClusterService.Snapshot:input_type -> dlm.v1.SnapshotRequest
+	55,  // 109: dlm.v1.ClusterService.Restore:input_type -> dlm.v1.RestoreRequest
+	58,  // 110: dlm.v1.HistoryService.Query:input_type -> dlm.v1.QueryRequest
+	62,  // 111: dlm.v1.HistoryService.Report:input_type -> dlm.v1.ReportRequest
+	4,   // 112: dlm.v1.LockService.TryLock:output_type -> dlm.v1.TryLockResponse
+	6,   // 113: dlm.v1.LockService.Acquire:output_type -> dlm.v1.AcquireResponse
+	9,   // 114: dlm.v1.LockService.Extend:output_type -> dlm.v1.ExtendResponse
+	12,  // 115: dlm.v1.LockService.Release:output_type -> dlm.v1.ReleaseResponse
+	14,  // 116: dlm.v1.LockService.Get:output_type -> dlm.v1.GetResponse
+	16,  // 117: dlm.v1.LockService.List:output_type -> dlm.v1.ListResponse
+	18,  // 118: dlm.v1.LockService.ForceRelease:output_type -> dlm.v1.ForceReleaseResponse
+	29,  // 119: dlm.v1.DriverService.Info:output_type -> dlm.v1.InfoResponse
+	32,  // 120: dlm.v1.DriverService.Batch:output_type -> dlm.v1.BatchResponse
+	39,  // 121: dlm.v1.DriverService.Listen:output_type -> dlm.v1.ListenResponse
+	42,  // 122: dlm.v1.DriverService.Check:output_type -> dlm.v1.CheckResponse
+	45,  // 123: dlm.v1.ClusterService.Status:output_type -> dlm.v1.StatusResponse
+	48,  // 124: dlm.v1.ClusterService.AddMember:output_type -> dlm.v1.AddMemberResponse
+	50,  // 125: dlm.v1.ClusterService.RemoveMember:output_type -> dlm.v1.RemoveMemberResponse
+	52,  // 126: dlm.v1.ClusterService.TransferLeadership:output_type -> dlm.v1.TransferLeadershipResponse
+	54,  // 127: dlm.v1.ClusterService.Snapshot:output_type -> dlm.v1.SnapshotResponse
+	57,  // 128: dlm.v1.ClusterService.Restore:output_type -> dlm.v1.RestoreResponse
+	59,  // 129: dlm.v1.HistoryService.Query:output_type -> dlm.v1.QueryResponse
+	63,  // 130: dlm.v1.HistoryService.Report:output_type -> dlm.v1.ReportResponse
+	112, // [112:131] is the sub-list for method output_type
+	93,  // [93:112] is the sub-list for method input_type
+	93,  // [93:93] is the sub-list for extension type_name
+	93,  // [93:93] is the sub-list for extension extendee
+	0,   // [0:93] is the sub-list for field type_name
 }
 
 func init() { file_dlm_v1_dlm_proto_init() }
@@ -4523,15 +5195,17 @@ func file_dlm_v1_dlm_proto_init() {
 		(*Step_Release)(nil),
 		(*Step_Downgrade)(nil),
 	}
+	file_dlm_v1_dlm_proto_msgTypes[57].OneofWrappers = []any{}
+	file_dlm_v1_dlm_proto_msgTypes[59].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dlm_v1_dlm_proto_rawDesc), len(file_dlm_v1_dlm_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   56,
+			NumMessages:   62,
 			NumExtensions: 0,
-			NumServices:   3,
+			NumServices:   4,
 		},
 		GoTypes:           file_dlm_v1_dlm_proto_goTypes,
 		DependencyIndexes: file_dlm_v1_dlm_proto_depIdxs,

@@ -88,7 +88,7 @@ func (s *Step) grantNew(t Record) (driver.Lease, error) {
 	if err := s.Quota.CheckGrants(1); err != nil {
 		return driver.Lease{}, err
 	}
-	return s.grant(t, s.after(t.TTL)).Lease(), nil
+	return s.grant(t, s.after(t.TTL), false).Lease(), nil
 }
 
 func (s *Step) heldError(h Holders) *driver.HeldError {

@@ -7,6 +7,9 @@ func (s *Step) Extend(lease driver.Lease) error {
 	if !s.Table.Renew(lease, s.after(lease.TTL)) {
 		return s.lostError(lease)
 	}
+	if s.Observer != nil {
+		s.Observer.Renewed(lease.Token)
+	}
 	return nil
 }
 
@@ -18,6 +21,9 @@ func (s *Step) Release(lease driver.Lease) error {
 	}
 	if own != nil {
 		s.Table.Delete(own)
+		if s.Observer != nil && own.Status == Granted {
+			s.Observer.Released(own, lease.Token == 0)
+		}
 	}
 	s.Serve(lease.Key)
 	return nil
@@ -35,6 +41,9 @@ func (s *Step) Downgrade(lease driver.Lease) error {
 	shared := *own
 	shared.Mode = driver.Shared
 	s.Table.Update(own, shared)
+	if s.Observer != nil {
+		s.Observer.Downgraded(own)
+	}
 	s.Serve(lease.Key)
 	return nil
 }
@@ -43,6 +52,9 @@ func (s *Step) Downgrade(lease driver.Lease) error {
 func (s *Step) ForceRelease(key string, token int64) (removed []driver.HolderInfo) {
 	for _, r := range s.Table.Grants(key, token) {
 		s.Table.Delete(r)
+		if s.Observer != nil {
+			s.Observer.Forced(r)
+		}
 		removed = append(removed, r.holderInfo(s.Now))
 		lost := &driver.LostError{Key: key, Token: r.ID, Reason: driver.ReasonGone}
 		s.notify(r, driver.Event{Kind: driver.EventLost, Err: lost})

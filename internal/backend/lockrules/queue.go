@@ -30,7 +30,7 @@ func (s *Step) serve(head *Record, holders Holders, caller int64) (q served) {
 		}
 		s.Table.Delete(head)
 		if head.ID == caller {
-			q.callerGrant = s.grant(*head, s.after(head.TTL))
+			q.callerGrant = s.grant(*head, s.after(head.TTL), false)
 		} else {
 			s.handOver(head)
 		}
@@ -43,13 +43,17 @@ func (s *Step) serve(head *Record, holders Holders, caller int64) (q served) {
 // handOver grants a ticket in its owner's absence. Unless the owner confirms it,
 // the grant ends with the ticket, so a dead waiter costs no more than its ticket.
 func (s *Step) handOver(t *Record) {
-	grant := s.grant(*t, min(s.after(t.TTL), t.Expires))
+	grant := s.grant(*t, min(s.after(t.TTL), t.Expires), true)
 	s.notify(grant, driver.Event{Kind: driver.EventGrant, Ticket: t.ID})
 }
 
 // grant turns a ticket that is not in the table into a grant that is.
-func (s *Step) grant(r Record, expires time.Duration) *Record {
+func (s *Step) grant(r Record, expires time.Duration, handedOver bool) *Record {
+	waited := s.Now - r.Since
 	r.Status, r.ID, r.Since, r.Expires = Granted, s.Table.NextToken(), s.Now, expires
 	s.Table.Insert(&r)
+	if s.Observer != nil {
+		s.Observer.Granted(&r, waited, handedOver)
+	}
 	return &r
 }

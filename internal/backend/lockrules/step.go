@@ -21,6 +21,20 @@ type Step struct {
 	// Notify receives the events of owners that named a manager, once the table
 	// has the change.
 	Notify func(manager string, event driver.Event)
+	// Observer may be nil.
+	Observer Observer
+}
+
+// Observer follows the grants of a table, apart from their expiry. It has no effect on
+// results, and must neither change nor keep a record.
+type Observer interface {
+	// Granted reports a new grant. Its owner has yet to learn of one that was handed over.
+	Granted(r *Record, waited time.Duration, handedOver bool)
+	Renewed(token int64)
+	Downgraded(r *Record)
+	// Released reports a release, or a withdrawal by an owner that did not name the token.
+	Released(r *Record, withdrawn bool)
+	Forced(r *Record)
 }
 
 // Quota bounds a table. Each method returns why n more records cannot be added, or nil.

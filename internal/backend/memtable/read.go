@@ -2,6 +2,7 @@ package memtable
 
 import (
 	"cmp"
+	"iter"
 	"slices"
 	"strings"
 	"time"
@@ -74,6 +75,17 @@ func (t *Table) Grants(key string, token int64) (list []*lockrules.Record) {
 		list = append(list, t.current(r))
 	}
 	return list
+}
+
+// AllGrants yields the grants of all keys, only for reading.
+func (t *Table) AllGrants() iter.Seq[*lockrules.Record] {
+	return func(yield func(*record) bool) {
+		for r := range t.timers.all() {
+			if r.Status == lockrules.Granted && !yield(t.current(r)) {
+				return
+			}
+		}
+	}
 }
 
 // Holders implements [lockrules.Table]. It names the oldest grant.

@@ -17,6 +17,8 @@ type record = lockrules.Record
 // Size, LastExpiry, List and Records may run concurrently.
 type Table struct {
 	LastToken, LastTicket int64
+	// OnExpiry, if not nil, receives each grant that Expire is about to remove.
+	OnExpiry func(*lockrules.Record)
 
 	owners   map[ownerKey]*record
 	keys     map[string]*keyIndex
@@ -92,6 +94,9 @@ func (t *Table) Expire(now time.Duration) {
 			lapsed.Status = lockrules.Lapsed
 			t.Update(r, lapsed)
 		} else {
+			if t.OnExpiry != nil && r.Status == lockrules.Granted {
+				t.OnExpiry(t.current(r))
+			}
 			t.Delete(r)
 		}
 	}

@@ -47,6 +47,7 @@ type budget struct {
 
 	acquisitions, releases, storeReads *semaphore.Weighted
 	singleTries, singleHolds           *semaphore.Weighted // TryLock; Extend and Release
+	queries, reports                   *semaphore.Weighted // of the history
 }
 
 func newBudget() *budget {
@@ -56,6 +57,7 @@ func newBudget() *budget {
 		acquisitions: semaphore.NewWeighted(maxSteps), releases: semaphore.NewWeighted(maxSteps),
 		storeReads:  semaphore.NewWeighted(maxStoreReads),
 		singleTries: semaphore.NewWeighted(maxSingleCalls), singleHolds: semaphore.NewWeighted(maxSingleCalls),
+		queries: semaphore.NewWeighted(1), reports: semaphore.NewWeighted(maxSingleCalls),
 	}
 }
 
@@ -64,7 +66,7 @@ func (b *budget) poolFor(r *http.Request) *pool {
 	case dlmv1connect.DriverServiceBatchProcedure, dlmv1connect.DriverServiceInfoProcedure,
 		dlmv1connect.LockServiceExtendProcedure, dlmv1connect.LockServiceReleaseProcedure:
 		return b.holding
-	case dlmv1connect.LockServiceGetProcedure, dlmv1connect.LockServiceListProcedure:
+	case dlmv1connect.LockServiceGetProcedure, dlmv1connect.LockServiceListProcedure, dlmv1connect.HistoryServiceQueryProcedure:
 		return b.reads
 	case dlmv1connect.LockServiceAcquireProcedure:
 		return b.waits

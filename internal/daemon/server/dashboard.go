@@ -15,9 +15,9 @@ import (
 )
 
 // MountDashboard serves the web dashboard under the server's authentication. It
-// sets the configuration's Backend and Force.
+// sets the configuration's Backend, History and Force.
 func (s *Server) MountDashboard(cfg dashboard.Config, allowForce bool) {
-	cfg.Backend, cfg.Force = s.cfg.Backend, nil
+	cfg.Backend, cfg.History, cfg.Force = s.cfg.Backend, s.history, nil
 	if allowForce {
 		cfg.Force = s.forceFromDashboard
 	}
@@ -34,7 +34,7 @@ func (s *Server) MountDashboard(cfg dashboard.Config, allowForce bool) {
 }
 
 func (s *Server) forceFromDashboard(r *http.Request, req *dlmv1.ForceReleaseRequest) (*dlmv1.ForceReleaseResponse, error) {
-	res, err := lockService{s}.ForceRelease(r.Context(), req)
+	res, err := lockService{s}.forceRelease(r.Context(), req, "dashboard")
 	var response proto.Message = res
 	if err = toStatus(err); err != nil {
 		response = apiconv.Detail(err)

@@ -38,6 +38,9 @@ func (s driverService) Check(ctx context.Context, _ *dlmv1.CheckRequest) (*dlmv1
 	if err == nil && s.cfg.Findings != nil {
 		findings = append(findings, s.cfg.Findings()...)
 	}
+	if !seesAllKeys(access.FromContext(ctx)) {
+		findings = slices.DeleteFunc(findings, func(f driver.Finding) bool { return f.Check == JournalCheck })
+	}
 	return &dlmv1.CheckResponse{Findings: apiconv.Map(findings, apiconv.EncodeFinding)}, err
 }
 

@@ -3,6 +3,7 @@ package server
 import (
 	"cmp"
 	"context"
+	"net"
 	"slices"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/apiconv"
+	"github.com/go-dlm/dlm/internal/backend/forcedby"
 	"github.com/go-dlm/dlm/internal/daemon/access"
 )
 
@@ -189,19 +191,41 @@ func (s lockService) List(ctx context.Context, req *dlmv1.ListRequest) (*dlmv1.L
 }
 
 func (s lockService) ForceRelease(ctx context.Context, req *dlmv1.ForceReleaseRequest) (*dlmv1.ForceReleaseResponse, error) {
+	return s.forceRelease(ctx, req, req.Label)
+}
+
+func (s lockService) forceRelease(ctx context.Context, req *dlmv1.ForceReleaseRequest, label string) (*dlmv1.ForceReleaseResponse, error) {
 	timeout := clock.timeout(req, storeTimeout)
 	if ctx.Err() != nil || timeout <= 0 {
 		return nil, errExpired
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout) // the audit log needs the outcome
 	defer cancel()
-	holders, err := s.store.forceRelease(ctx, req.Key, req.Token)
+	by := s.describeCaller(ctx, label)
+	holders, err := s.store.forceRelease(forcedby.NewContext(ctx, by), req.Key, req.Token)
+	if s.cfg.OnForce != nil && len(holders) > 0 {
+		s.cfg.OnForce(req.Key, holders, by)
+	}
 	removed := apiconv.Map(holders, apiconv.EncodeHolder)
 	if detail := apiconv.EncodeError(err); detail != nil {
 		detail.Removed = removed
 		return nil, apiconv.Status(detail)
 	}
 	return &dlmv1.ForceReleaseResponse{Removed: removed}, nil
+}
+
+// describeCaller returns the client's name, or without authentication its address. The
+// label in parentheses is the caller's own claim.
+func (s *Server) describeCaller(ctx context.Context, label string) string {
+	name := access.FromContext(ctx).Name
+	if conn := exchangeOf(ctx).conn; conn != nil && !s.cfg.Auth.Enabled() {
+		host, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
+		name = cmp.Or(host, name)
+	}
+	if label = apiconv.Note(label); label != "" {
+		return name + " (" + label + ")"
+	}
+	return name
 }
 
 // detach returns the context for a store call that finishes even if the caller leaves.

@@ -24,6 +24,7 @@ import (
 
 	"github.com/go-dlm/dlm/api/dlm/v1/dlmv1connect"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/history"
 	"github.com/go-dlm/dlm/internal/apiconv"
 	"github.com/go-dlm/dlm/internal/backend/batch"
 	"github.com/go-dlm/dlm/internal/daemon/access"
@@ -77,6 +78,10 @@ type Config struct {
 	Registry     *prometheus.Registry
 	// Findings, if not nil, adds to those of the backend.
 	Findings func() []driver.Finding
+	// History reads the holds of all clients. It is nil without a journal.
+	History history.Reader
+	// OnForce, if not nil, is called after a forced release that removed holders.
+	OnForce func(key string, removed []driver.HolderInfo, by string)
 }
 
 // Server is one node's API.
@@ -84,6 +89,7 @@ type Server struct {
 	cfg     Config
 	store   *store
 	hub     *hub
+	history history.Reader // bounded; nil without a journal
 	metrics *metrics
 	mux     *http.ServeMux
 	http    *http.Server
@@ -122,6 +128,9 @@ func NewWithoutAPI(cfg Config) *Server {
 	s.metrics = newMetrics(cfg.Registry, claims, &s.connections)
 	s.store = &store{backend: cfg.Backend, cluster: cfg.Cluster, props: cfg.Backend.Properties(), ledger: claims, hub: s.hub, metrics: s.metrics}
 	s.store.runner, _ = cfg.Backend.(batch.Runner)
+	if cfg.History != nil {
+		s.history = newBoundedReader(cfg.History)
+	}
 	s.http = s.newHTTPServer()
 	return s
 }
@@ -151,6 +160,7 @@ func (s *Server) routes() {
 	mount := func(path string, h http.Handler) { s.mux.Handle(path, s.guard(requireRPC(h))) }
 	mount(dlmv1connect.NewLockServiceHandler(lockService{s}, options))
 	mount(dlmv1connect.NewDriverServiceHandler(driverService{s}, options))
+	mount(dlmv1connect.NewHistoryServiceHandler(historyService{s}, options))
 	var cluster dlmv1connect.ClusterServiceHandler = dlmv1connect.UnimplementedClusterServiceHandler{}
 	if s.cfg.Cluster != nil {
 		cluster = serialSnapshots{s.cfg.Cluster}
@@ -169,7 +179,9 @@ func (s *Server) routes() {
 	s.mux.Handle("GET /openapi.yaml", limitProbes(http.HandlerFunc(serveOpenAPI)))
 }
 
-var services = []string{dlmv1connect.LockServiceName, dlmv1connect.DriverServiceName, dlmv1connect.ClusterServiceName}
+var services = []string{
+	dlmv1connect.LockServiceName, dlmv1connect.DriverServiceName, dlmv1connect.ClusterServiceName, dlmv1connect.HistoryServiceName,
+}
 
 // Handle mounts a handler behind the API's origin check, authentication and
 // limits, for clients with the permission. access.FromContext returns the client.

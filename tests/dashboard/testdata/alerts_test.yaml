@@ -115,3 +115,29 @@ tests:
           - exp_labels: {instance: bad, setting: clients-file, severity: warning}
             exp_annotations: {summary: bad cannot load the changed files of clients-file}
       - {alertname: DLMReloadFailed, eval_time: 4m}
+
+  # n1 restarts in the third minute, and n2 leads when a lock expires.
+  - interval: 1m
+    input_series:
+      - {series: 'dlm_server_holds_total{job="dlm", instance="n1", outcome="expired"}', values: 4 4 4 0x12}
+      - {series: 'dlm_server_holds_total{job="dlm", instance="n2", outcome="expired"}', values: 0x5 1x9}
+      - {series: 'dlm_server_holds_total{job="dlm", instance="n2", outcome="released"}', values: 0+50x15}
+    alert_rule_test:
+      - {alertname: DLMHoldsExpired, eval_time: 5m}
+      - alertname: DLMHoldsExpired
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {job: dlm, severity: warning}
+            exp_annotations: {summary: A lock on dlm expired without a release; run dlm history --lost}
+      - {alertname: DLMHoldsExpired, eval_time: 13m}
+
+  - interval: 1m
+    input_series:
+      - {series: 'dlm_server_journal_failing{instance="bad"}', values: 1x7}
+      - {series: 'dlm_server_journal_failing{instance="briefly"}', values: 0 0 0 0 1 1 1 0}
+    alert_rule_test:
+      - alertname: DLMJournalFailing
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {instance: bad, severity: warning}
+            exp_annotations: {summary: bad cannot write its lock history}

@@ -29,6 +29,8 @@ const (
 	DriverServiceName = "dlm.v1.DriverService"
 	// ClusterServiceName is the fully-qualified name of the ClusterService service.
 	ClusterServiceName = "dlm.v1.ClusterService"
+	// HistoryServiceName is the fully-qualified name of the HistoryService service.
+	HistoryServiceName = "dlm.v1.HistoryService"
 )
 
 // These constants are the fully-qualified names of the RPCs defined in this package. They're
@@ -77,6 +79,10 @@ const (
 	ClusterServiceSnapshotProcedure = "/dlm.v1.ClusterService/Snapshot"
 	// ClusterServiceRestoreProcedure is the fully-qualified name of the ClusterService's Restore RPC.
 	ClusterServiceRestoreProcedure = "/dlm.v1.ClusterService/Restore"
+	// HistoryServiceQueryProcedure is the fully-qualified name of the HistoryService's Query RPC.
+	HistoryServiceQueryProcedure = "/dlm.v1.HistoryService/Query"
+	// HistoryServiceReportProcedure is the fully-qualified name of the HistoryService's Report RPC.
+	HistoryServiceReportProcedure = "/dlm.v1.HistoryService/Report"
 )
 
 // LockServiceClient is a client for the dlm.v1.LockService service.
@@ -751,4 +757,114 @@ func (UnimplementedClusterServiceHandler) Snapshot(context.Context, *v1.Snapshot
 
 func (UnimplementedClusterServiceHandler) Restore(context.Context, *v1.RestoreRequest) (*v1.RestoreResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dlm.v1.ClusterService.Restore is not implemented"))
+}
+
+// HistoryServiceClient is a client for the dlm.v1.HistoryService service.
+type HistoryServiceClient interface {
+	// Query reads this node's journal. It works without a leader.
+	Query(context.Context, *v1.QueryRequest) (*v1.QueryResponse, error)
+	// Report adds to the record of one of the caller's holds, before or after its end.
+	// It has no effect on the lock, or if there is no such record.
+	Report(context.Context, *v1.ReportRequest) (*v1.ReportResponse, error)
+}
+
+// NewHistoryServiceClient constructs a client for the dlm.v1.HistoryService service. By default, it
+// uses the Connect protocol with the binary Protobuf Codec, asks for gzipped responses, and sends
+// uncompressed requests. To use the gRPC or gRPC-Web protocols, supply the connect.WithGRPC() or
+// connect.WithGRPCWeb() options.
+//
+// The URL supplied here should be the base URL for the Connect or gRPC server (for example,
+// http://api.acme.com or https://acme.com/grpc).
+func NewHistoryServiceClient(httpClient connect.HTTPClient, baseURL string, opts ...connect.ClientOption) HistoryServiceClient {
+	baseURL = strings.TrimRight(baseURL, "/")
+	historyServiceMethods := v1.File_dlm_v1_dlm_proto.Services().ByName("HistoryService").Methods()
+	return &historyServiceClient{
+		query: connect.NewClient[v1.QueryRequest, v1.QueryResponse](
+			httpClient,
+			baseURL+HistoryServiceQueryProcedure,
+			connect.WithSchema(historyServiceMethods.ByName("Query")),
+			connect.WithClientOptions(opts...),
+		),
+		report: connect.NewClient[v1.ReportRequest, v1.ReportResponse](
+			httpClient,
+			baseURL+HistoryServiceReportProcedure,
+			connect.WithSchema(historyServiceMethods.ByName("Report")),
+			connect.WithClientOptions(opts...),
+		),
+	}
+}
+
+// historyServiceClient implements HistoryServiceClient.
+type historyServiceClient struct {
+	query  *connect.Client[v1.QueryRequest, v1.QueryResponse]
+	report *connect.Client[v1.ReportRequest, v1.ReportResponse]
+}
+
+// Query calls dlm.v1.HistoryService.Query.
+func (c *historyServiceClient) Query(ctx context.Context, req *v1.QueryRequest) (*v1.QueryResponse, error) {
+	response, err := c.query.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// Report calls dlm.v1.HistoryService.Report.
+func (c *historyServiceClient) Report(ctx context.Context, req *v1.ReportRequest) (*v1.ReportResponse, error) {
+	response, err := c.report.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// HistoryServiceHandler is an implementation of the dlm.v1.HistoryService service.
+type HistoryServiceHandler interface {
+	// Query reads this node's journal. It works without a leader.
+	Query(context.Context, *v1.QueryRequest) (*v1.QueryResponse, error)
+	// Report adds to the record of one of the caller's holds, before or after its end.
+	// It has no effect on the lock, or if there is no such record.
+	Report(context.Context, *v1.ReportRequest) (*v1.ReportResponse, error)
+}
+
+// NewHistoryServiceHandler builds an HTTP handler from the service implementation. It returns the
+// path on which to mount the handler and the handler itself.
+//
+// By default, handlers support the Connect, gRPC, and gRPC-Web protocols with the binary Protobuf
+// and JSON codecs. They also support gzip compression.
+func NewHistoryServiceHandler(svc HistoryServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
+	historyServiceMethods := v1.File_dlm_v1_dlm_proto.Services().ByName("HistoryService").Methods()
+	historyServiceQueryHandler := connect.NewUnaryHandlerSimple(
+		HistoryServiceQueryProcedure,
+		svc.Query,
+		connect.WithSchema(historyServiceMethods.ByName("Query")),
+		connect.WithHandlerOptions(opts...),
+	)
+	historyServiceReportHandler := connect.NewUnaryHandlerSimple(
+		HistoryServiceReportProcedure,
+		svc.Report,
+		connect.WithSchema(historyServiceMethods.ByName("Report")),
+		connect.WithHandlerOptions(opts...),
+	)
+	return "/dlm.v1.HistoryService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch r.URL.Path {
+		case HistoryServiceQueryProcedure:
+			historyServiceQueryHandler.ServeHTTP(w, r)
+		case HistoryServiceReportProcedure:
+			historyServiceReportHandler.ServeHTTP(w, r)
+		default:
+			http.NotFound(w, r)
+		}
+	})
+}
+
+// UnimplementedHistoryServiceHandler returns CodeUnimplemented from all methods.
+type UnimplementedHistoryServiceHandler struct{}
+
+func (UnimplementedHistoryServiceHandler) Query(context.Context, *v1.QueryRequest) (*v1.QueryResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dlm.v1.HistoryService.Query is not implemented"))
+}
+
+func (UnimplementedHistoryServiceHandler) Report(context.Context, *v1.ReportRequest) (*v1.ReportResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dlm.v1.HistoryService.Report is not implemented"))
 }

@@ -64,6 +64,7 @@ type Machine struct {
 	counters
 	ended endedOwners
 	table *memtable.Table
+	holds *holdLog // nil unless RecordHolds was called
 
 	// These belong to the entry that is being applied.
 	limits Limits
@@ -86,8 +87,14 @@ func (m *Machine) Apply(index, term uint64, e *Entry) Outcome {
 	m.now = max(m.now, e.Time)
 	m.table.Expire(m.now)
 	step := &lockrules.Step{Table: m.table, Now: m.now, Quota: m, Notify: m.notify}
+	if m.holds != nil {
+		step.Observer = m.holds
+	}
 	results := make([]Result, len(e.Ops))
 	for i := range e.Ops {
+		if m.holds != nil {
+			m.holds.noteOp(&e.Ops[i])
+		}
 		results[i] = m.applyOp(step, &e.Ops[i])
 	}
 	m.ended.trim(m.now)

@@ -1,0 +1,100 @@
+package raftlock
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/go-dlm/dlm/backends/raftlock/internal/state"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/history"
+)
+
+// Journal receives the holds in the order of the log. [history.Recorder] implements it,
+// and documents the methods. None may block. After a restart, entries are repeated with
+// the same times: those of the leader that appended them.
+type Journal interface {
+	Apply(pos history.Position, holds []history.Hold)
+	Restore(pos history.Position, open []history.Hold)
+	Amend(h history.Hold)
+	Gap(g history.Gap)
+}
+
+// holdRecorder passes the changes of the state machine on. fsm.mu guards it.
+type holdRecorder struct {
+	journal Journal            // or nil
+	onEnd   func(history.Hold) // or nil
+	ledTerm atomic.Uint64      // the latest term in which this process led
+
+	restored bool      // the journal has yet to learn that the state came from a snapshot
+	latest   time.Time // of the last entry
+}
+
+func newHoldRecorder(cfg *Config, nodeID string) *holdRecorder {
+	r := &holdRecorder{onEnd: cfg.OnHoldEnd}
+	if cfg.Journal != nil {
+		r.journal = cfg.Journal(nodeID)
+	}
+	if r.journal == nil && r.onEnd == nil {
+		return nil
+	}
+	return r
+}
+
+func (r *holdRecorder) apply(m *state.Machine, l *raft.Log, e *state.Entry) state.Outcome {
+	r.latest = l.AppendedAt.Round(0)
+	if r.restored && r.journal != nil { // only an entry relates the snapshot to the wall clock
+		at, open := m.OpenHolds(e, r.latest)
+		r.journal.Restore(history.Position{Index: m.Stats().Index, Time: at}, open)
+	}
+	r.restored = false
+	outcome, changes := m.RecordHolds(l.Index, l.Term, e, r.latest)
+	if r.onEnd != nil && l.Term == r.ledTerm.Load() {
+		for i := range changes.Holds {
+			if changes.Holds[i].Outcome != history.Held {
+				r.onEnd(changes.Holds[i])
+			}
+		}
+	}
+	if r.journal == nil {
+		return outcome
+	}
+	r.journal.Apply(history.Position{Index: l.Index, Time: r.latest}, changes.Holds)
+	for _, h := range changes.Amendments {
+		r.journal.Amend(h)
+	}
+	if changes.Paused > 0 { // another cluster's leases may run for that long
+		r.journal.Gap(history.Gap{Kind: history.GapOffline, From: r.latest, To: r.latest.Add(changes.Paused)})
+	}
+	return outcome
+}
+
+// SyncJournal waits until [Config.Journal] has received all that the cluster committed
+// before the call. If that fails, as it does without a leader, it returns the time of
+// the last entry that the journal has received, or zero if there was none.
+func (n *Node) SyncJournal(ctx context.Context) (upTo time.Time, err error) {
+	if _, known := n.leader(); !known {
+		err = n.unavailable(ctx)
+	} else {
+		err = n.catchUp(ctx)
+	}
+	n.fsm.mu.RLock()
+	defer n.fsm.mu.RUnlock()
+	if n.fsm.holds != nil {
+		upTo = n.fsm.holds.latest
+	}
+	return upTo, err
+}
+
+// ReportHold adds h.ExitStatus and h.Reason to the journals of all nodes, for the hold
+// with h.Key, h.Token and h.Owner. h.Planned says that the lease is meant to run out,
+// so that its expiry is no loss. The call has no effect on the lock.
+func (b *Backend) ReportHold(ctx context.Context, h history.Hold) error {
+	if err := b.apply(ctx, state.ReportOp(h)).Err; !errors.Is(err, driver.ErrLost) {
+		return err
+	}
+	return nil
+}

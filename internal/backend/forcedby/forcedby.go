@@ -1,0 +1,28 @@
+// Package forcedby carries the name of whoever forces a release to the backend, for
+// the lock history.
+package forcedby
+
+import (
+	"cmp"
+	"context"
+	"os"
+)
+
+type contextKey struct{}
+
+// NewContext returns a context that carries the name.
+func NewContext(ctx context.Context, name string) context.Context {
+	return context.WithValue(ctx, contextKey{}, name)
+}
+
+// FromContext returns the name in the context, or else user@host of this process.
+func FromContext(ctx context.Context) string {
+	if name, ok := ctx.Value(contextKey{}).(string); ok {
+		return name
+	}
+	host, _ := os.Hostname()
+	if user := cmp.Or(os.Getenv("USER"), os.Getenv("USERNAME")); user != "" {
+		return user + "@" + host
+	}
+	return host
+}
