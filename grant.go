@@ -128,18 +128,25 @@ func (g *grant) signalLoss(reason LostReason, cause error) {
 	for _, l := range locks {
 		l.end(err, true)
 		if !l.provisional {
-			e := l.event(EventLost, now-l.since)
-			e.Reason, e.Err = reason, err
-			e.Time = e.Time.Add(-max(now-l.finalDeadline, 0)) // a paused process notices late
-			if reason == ReasonClosed {
-				e.Kept, e.Planned = g.remaining(now), g.shutdown.keep
-			}
-			m.report(e)
+			m.report(g.lossEvent(l, now))
 		}
 	}
 	if g.needsCleanup() {
 		m.cleanLater(leftover{lease: g.storeLease(), giveUp: m.giveUp(max(now+g.state.TTL(), g.state.InDoubtUntil()))})
 	}
+}
+
+// lossEvent returns the event of a lock that signalLoss has ended.
+func (g *grant) lossEvent(l *Lock, now instant) Event {
+	e := l.event(EventLost, now-l.since)
+	e.Time, e.Err = e.Time.Add(-max(now-l.finalDeadline, 0)), l.err // a paused process notices late
+	if loss, ok := errors.AsType[*LostError](l.err); ok {
+		e.Reason = loss.Reason
+	}
+	if e.Reason == ReasonClosed {
+		e.Kept, e.Planned = g.remaining(now), g.shutdown.keep
+	}
+	return e
 }
 
 // needsCleanup reports whether a lost grant must be released in the store. An expired

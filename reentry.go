@@ -107,6 +107,10 @@ func (m *Manager) reenter(ctx context.Context, g *grant, req *driver.Request, ma
 	err := m.extend(ctx, l, req.TTL)
 	m.mu.Lock()
 	lost := l.lost
+	var loss Event
+	if lost {
+		loss = g.lossEvent(l, m.clock.now())
+	}
 	if err == nil {
 		l.provisional = false
 		g.limitHold(now, maxHold)
@@ -114,6 +118,7 @@ func (m *Manager) reenter(ctx context.Context, g *grant, req *driver.Request, ma
 	m.mu.Unlock()
 	switch {
 	case lost:
+		m.observeLease(loss) // the owner may have released its other locks meanwhile
 		return nil, nil
 	case err == nil:
 		return l, nil

@@ -2,6 +2,7 @@ package history
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"time"
 )
@@ -30,6 +31,7 @@ type buffer struct {
 	unwritten map[ID]*openHold
 	written   map[ID]time.Duration // the TTLs of the open holds that the journal has
 	untracked bool                 // the journal has open holds that did not fit into written
+	leastTTL  time.Duration        // no open hold that the journal has is shorter
 	spare     []*openHold
 	queues    [priorities][]Hold
 	gaps      gapList
@@ -49,7 +51,10 @@ type openHold struct {
 }
 
 func newBuffer(rate int) buffer {
-	return buffer{unwritten: map[ID]*openHold{}, written: map[ID]time.Duration{}, limit: rateLimit{cost: time.Second / time.Duration(rate)}}
+	return buffer{
+		unwritten: map[ID]*openHold{}, written: map[ID]time.Duration{}, leastTTL: math.MaxInt64,
+		limit: rateLimit{cost: time.Second / time.Duration(rate)},
+	}
 }
 
 // start records an open hold. With list set, the rate does not apply.
@@ -112,7 +117,7 @@ func (b *buffer) forget(h *Hold) (unwritten, listed bool) {
 		return false, false
 	}
 	delete(b.unwritten, id)
-	h.Start, h.StartUnknown, h.Mode = open.Start, open.StartUnknown, open.Mode
+	h.Start, h.StartUnknown, h.Mode, h.Planned = open.Start, open.StartUnknown, open.Mode, h.Planned || open.Planned
 	h.Label, h.Client = cmp.Or(h.Label, open.Label), cmp.Or(h.Client, open.Client)
 	h.Permits, h.TTL, h.Waited = max(h.Permits, open.Permits), max(h.TTL, open.TTL), max(h.Waited, open.Waited)
 	listed = open.listed
@@ -208,11 +213,23 @@ func (b *buffer) takeStarts(now time.Time, all bool) (holds []Hold) {
 }
 
 func (b *buffer) markWritten(h *Hold) {
+	b.leastTTL = min(b.leastTTL, cmp.Or(h.TTL, math.MaxInt64))
 	if len(b.written) < maxOpen {
 		b.written[h.id()] = h.TTL
 	} else {
 		b.untracked = true
 	}
+}
+
+// shortestTTL returns a lower bound of the written holds' TTLs, which is exact if they are few.
+func (b *buffer) shortestTTL() time.Duration {
+	if len(b.written) <= maxBatch && !b.untracked {
+		b.leastTTL = math.MaxInt64
+		for _, ttl := range b.written {
+			b.leastTTL = min(b.leastTTL, cmp.Or(ttl, math.MaxInt64))
+		}
+	}
+	return b.leastTTL
 }
 
 // openIDs returns the holds that are known to be open.

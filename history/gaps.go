@@ -65,6 +65,10 @@ func (g *pendingGap) merge(from, to time.Time, holds int64) {
 	g.dirty = true
 }
 
+func (l *gapList) changed() bool {
+	return slices.ContainsFunc(*l, func(g pendingGap) bool { return g.dirty })
+}
+
 // take returns the gaps that have changed, and keeps only the last of each kind.
 func (l *gapList) take() map[int64]Gap {
 	changed := map[int64]Gap{}

@@ -30,7 +30,7 @@ type Journal interface {
 
 // Writer identifies a recorder.
 type Writer struct {
-	// Name is random unless Durable is set.
+	// Name is unique to the process unless Durable is set.
 	Name string
 	// Durable reports that the writer's holds outlive its process.
 	Durable bool

@@ -77,7 +77,7 @@ type Recorder struct {
 func NewRecorder(loc *Location, opts *Options) *Recorder {
 	ctx, cancel := context.WithCancel(context.Background())
 	r := &Recorder{
-		loc: loc, writer: Writer{Name: rand.Text()}, synced: time.Now(), buf: newBuffer(cmp.Or(loc.Rate, DefaultRate)),
+		loc: loc, writer: Writer{Name: processName()}, synced: time.Now(), buf: newBuffer(cmp.Or(loc.Rate, DefaultRate)),
 		wake: make(chan struct{}, 1), urgent: make(chan struct{}, 1), cancel: cancel, done: make(chan struct{}),
 	}
 	if opts != nil {
@@ -90,6 +90,9 @@ func NewRecorder(loc *Location, opts *Options) *Recorder {
 	go s.run(ctx)
 	return r
 }
+
+// processName rises with time, so that a restarted process takes over the holds that it reports again.
+func processName() string { return fmt.Sprintf("%016x-%.10s", time.Now().UnixMicro(), rand.Text()) }
 
 // Start records that a hold has begun. A zero h.Start means now.
 func (r *Recorder) Start(h Hold) {
@@ -135,10 +138,17 @@ func (r *Recorder) lock() bool {
 	return true
 }
 
-// unlock releases the mutex and wakes the goroutine.
+// unlock releases the mutex, and wakes the goroutine if it has work.
 func (r *Recorder) unlock() {
+	if !r.idle() {
+		signal(r.wake)
+	}
 	r.mu.Unlock()
-	signal(r.wake)
+}
+
+// idle reports whether the buffer is empty. The mutex is held.
+func (r *Recorder) idle() bool {
+	return len(r.buf.unwritten) == 0 && r.buf.queued() == 0 && r.log.jump == nil && !r.buf.gaps.changed()
 }
 
 func signal(c chan<- struct{}) {

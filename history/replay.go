@@ -37,7 +37,7 @@ func (l *replay) reached() Position {
 	return l.stored
 }
 
-func (l *replay) replaying() bool { return l.applied.Index < l.stored.Index }
+func (l *replay) replaying() bool { return l.applied.Index != 0 && l.applied.Index < l.stored.Index }
 
 // advance moves to an entry, and reports whether the previous process has recorded it.
 func (l *replay) advance(pos Position) (recorded bool) {
@@ -155,6 +155,9 @@ func (l *replay) takeJump() *jump {
 	}
 	if l.stored.Index > j.from.Index {
 		j.from = l.stored
+	}
+	if j.to.Index == 0 { // the writer has no log any more
+		l.stored = Position{}
 	}
 	if j.from.includes(j.to) {
 		return nil

@@ -50,7 +50,7 @@ func (s *sender) run(ctx context.Context) {
 		r.mu.Lock()
 		flushes, closed := r.flushes, r.closed
 		r.flushes = nil
-		unused := s.journal == nil && r.stats.Failures == 0 && !r.opts.Complete && s.idle()
+		unused := s.journal == nil && r.stats.Failures == 0 && !r.opts.Complete && r.idle()
 		r.mu.Unlock()
 		if closed && unused {
 			return
@@ -84,7 +84,11 @@ func (s *sender) rest(ctx context.Context) {
 		return
 	}
 	s.r.mu.Lock()
-	idle := s.idle()
+	idle := s.r.idle()
+	select {
+	case <-s.r.wake: // it is outdated
+	default:
+	}
 	s.r.mu.Unlock()
 	switch {
 	case !idle || s.pruning:
@@ -110,13 +114,6 @@ func (s *sender) await(ctx context.Context, wake <-chan struct{}, d time.Duratio
 	case <-ctx.Done():
 	}
 	return true
-}
-
-// idle reports whether the buffer is empty. The mutex is held.
-func (s *sender) idle() bool {
-	b := &s.r.buf
-	return b.queued() == 0 && len(b.unwritten) == 0 && s.r.log.jump == nil &&
-		!slices.ContainsFunc(b.gaps, func(g pendingGap) bool { return g.dirty })
 }
 
 // send writes what an earlier failure has left, and then the buffer.
@@ -238,7 +235,7 @@ func (s *sender) addJump(j *jump, open map[ID]bool) []Run {
 	hasLog := j.to.Index > 0
 	abandon := &Abandonment{Before: j.to.Time, LastSeen: cmp.Or(j.from.Time, s.stored.Run.To), Except: open, Replicas: hasLog}
 	s.steps = append(s.steps, step{abandon: abandon})
-	if !hasLog {
+	if !hasLog && j.from.Index == 0 {
 		return nil
 	}
 	ended := Run{From: s.runFrom, To: later(s.runFrom, j.from.Time)}
@@ -252,18 +249,10 @@ func (s *sender) heartbeatInterval() time.Duration {
 	switch {
 	case s.r.writer.Durable:
 		return MaxHeartbeat
-	case len(b.written) > maxBatch || b.untracked: // too many to scan under the mutex
-		return writePause
-	case len(b.written) == 0 && !s.r.opts.Complete:
+	case len(b.written) == 0 && !b.untracked && !s.r.opts.Complete:
 		return 0
 	}
-	interval := MaxHeartbeat
-	for _, ttl := range b.written {
-		if ttl > 0 {
-			interval = min(interval, ttl/3)
-		}
-	}
-	return max(interval, writePause)
+	return min(max(b.shortestTTL()/3, writePause), MaxHeartbeat)
 }
 
 func (s *sender) writeSteps(ctx context.Context) error {

@@ -70,6 +70,7 @@ func (j *Journal) Prune(ctx context.Context) (more bool, err error) {
 	if err != nil {
 		return false, err
 	}
+	m.since = min(m.since, now) // an end can come from a clock that is ahead
 	more = lapsed == pruneStep || len(list) == pruneStep || shrinking && len(list) > 0
 	if m.pruned = now; more {
 		m.pruned = 0
