@@ -48,15 +48,21 @@ func (a *app) backendURL() (text, source string, err error) {
 		return text, "DLM_BACKEND", nil
 	}
 	if path, set := a.LookupEnv("DLM_BACKEND_FILE"); set {
-		if path, err = setting.SecretPath(path, a.LookupEnv); err == nil {
-			text, err = storeurl.ReadSecret(path)
-		}
-		if err != nil {
+		if text, err = readURLFile(path, a.LookupEnv); err != nil {
 			return "", "", exitWith(exitStore, "DLM_BACKEND_FILE: %w", err)
 		}
 		return text, "DLM_BACKEND_FILE", nil
 	}
 	return defaultBackend, defaultSource, nil
+}
+
+// readURLFile returns the URL in the file that a _FILE variable names.
+func readURLFile(path string, env dlmurl.Env) (string, error) {
+	path, err := setting.SecretPath(path, env)
+	if err != nil {
+		return "", err
+	}
+	return storeurl.ReadSecret(path)
 }
 
 // store parses the selected store's URL without connecting.
@@ -68,9 +74,16 @@ func (a *app) store() (*dlmurl.Store, error) {
 	return a.parseStore(text, source)
 }
 
-func (a *app) parseStore(text, source string) (*dlmurl.Store, error) {
+func (a *app) checkConnectTimeout() error {
 	if a.connectTimeout < minConnectTimeout || a.connectTimeout > maxConnectTimeout {
-		return nil, usageError("--connect-timeout is %v, must be between %v and %v", a.connectTimeout, minConnectTimeout, maxConnectTimeout)
+		return usageError("--connect-timeout is %v, must be between %v and %v", a.connectTimeout, minConnectTimeout, maxConnectTimeout)
+	}
+	return nil
+}
+
+func (a *app) parseStore(text, source string) (*dlmurl.Store, error) {
+	if err := a.checkConnectTimeout(); err != nil {
+		return nil, err
 	}
 	store, err := dlmurl.Parse(text, a.LookupEnv)
 	if errors.Is(err, dlmurl.ErrFile) {

@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"github.com/go-dlm/dlm/backends/pglock"
+	_ "github.com/go-dlm/dlm/history/pgjournal"
 )
 
 func init() {

@@ -2,7 +2,10 @@
 
 package main
 
-import _ "github.com/go-dlm/dlm/backends/sqlitelock"
+import (
+	_ "github.com/go-dlm/dlm/backends/sqlitelock"
+	_ "github.com/go-dlm/dlm/history/sqlitejournal"
+)
 
 func init() {
 	urlHelp["sqlite"] = `  sqlite:///PATH, or a plain path

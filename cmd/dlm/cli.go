@@ -68,6 +68,7 @@ type app struct {
 	args           []string       // the command line
 	globals        *pflag.FlagSet // the flags of all commands
 	backend        string
+	journalURL     string
 	connectTimeout time.Duration
 	mu             sync.Mutex // serializes writes to Err
 }
@@ -86,8 +87,7 @@ const rootHelp = `Usage: dlm COMMAND [flags]          Example: dlm run backup --
 {{range .Commands}}{{if .IsAvailableCommand}}
   {{rpad .Name 11}} {{.Short}}{{end}}{{end}}
 
-{{.PersistentFlags.FlagUsages}}
-More: dlm COMMAND --help, dlm help urls, dlm help exit-codes
+{{.PersistentFlags.FlagUsages}}More: dlm COMMAND --help, dlm help urls, dlm help exit-codes
 `
 
 func (a *app) root() *cobra.Command {
@@ -109,6 +109,7 @@ func (a *app) root() *cobra.Command {
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error { return a.syntaxError(err, cmd.CommandPath()) })
 	a.globals = root.PersistentFlags()
 	a.globals.StringVar(&a.backend, "backend", "", "store `URL` (default $DLM_BACKEND or per-user file)")
+	a.globals.StringVar(&a.journalURL, "journal", "", "`URL` of the history, or off (default $DLM_JOURNAL)")
 	durationVar(a.globals, &a.connectTimeout, "connect-timeout", "", defaultConnectTimeout, "limit for the store to respond")
 	for _, build := range commands {
 		root.AddCommand(build(a))

@@ -47,7 +47,9 @@ func (a *app) withManagerOn(ctx context.Context, store *dlmurl.Store, fn func(co
 		if err != nil {
 			return unavailable(ctx, store, err)
 		}
-		m, err := dlm.NewManager(backend, &dlm.LockConfig{CallTimeout: a.connectTimeout})
+		recording := a.record(store, a.say)
+		defer recording.close(timeouts.Journal)
+		m, err := dlm.NewManager(backend, &dlm.LockConfig{CallTimeout: a.connectTimeout, Observer: recording.observer()})
 		if err != nil {
 			return classify(err)
 		}

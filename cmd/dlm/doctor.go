@@ -29,10 +29,11 @@ func (a *app) doctorCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "doctor",
 		Short: "Check that the store is configured safely for locks",
-		Long: `Check the store's configuration. Findings are printed worst first, with a fix:
+		Long: `Check the store's configuration and the journal. Findings are printed worst
+first, with a fix:
 
   critical  locks do not work, or can be lost in normal operation
-  warning   locks work, with weaker guarantees
+  warning   locks work, with weaker guarantees or without their history
   unknown   the check could not run, often for lack of a permission
   ok        no problem
 
@@ -58,7 +59,9 @@ Locks depend on that clock only if Redis or PostgreSQL runs on this machine.`,
 				return err
 			}
 			return a.withManagerOn(cmd.Context(), store, func(ctx context.Context, m *dlm.Manager) error {
-				return a.doctor(ctx, store, m, clock, asJSON, strict)
+				journal := make(chan dlm.Finding, 1)
+				go func() { journal <- a.checkJournal(ctx, store) }()
+				return a.doctor(ctx, store, m, clock, journal, asJSON, strict)
 			})
 		},
 	}
@@ -101,8 +104,10 @@ func (a *app) checkStore(ctx context.Context, store *dlmurl.Store, m *dlm.Manage
 	return append(findings, store.Notes...), nil
 }
 
-// doctor checks the store, and the clock unless that is nil.
-func (a *app) doctor(ctx context.Context, store *dlmurl.Store, m *dlm.Manager, clock *clockskew.Checker, asJSON, strict bool) error {
+// doctor checks the store, and adds the findings of the clock and the journal unless they are nil.
+func (a *app) doctor(ctx context.Context, store *dlmurl.Store, m *dlm.Manager, clock *clockskew.Checker,
+	journal <-chan dlm.Finding, asJSON, strict bool,
+) error {
 	findings, err := a.checkStore(ctx, store, m)
 	if err != nil {
 		return err
@@ -113,6 +118,14 @@ func (a *app) doctor(ctx context.Context, store *dlmurl.Store, m *dlm.Manager, c
 			return err
 		}
 		findings = append(findings, clockFindings(r)...)
+	}
+	if journal != nil {
+		select {
+		case f := <-journal:
+			findings = append(findings, f)
+		case <-ctx.Done():
+			return ctx.Err()
+		}
 	}
 	slices.SortStableFunc(findings, func(x, y dlm.Finding) int { return int(y.Severity) - int(x.Severity) })
 	if asJSON {

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"net"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -87,10 +88,7 @@ func TestDoctorClock(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			code, out, msg := call(t.Context(), map[string]string{"DLM_BACKEND": newStore(t)}, append([]string{"doctor"}, c.args...)...)
-			lines := strings.Split(strings.TrimSuffix(out, "\n"), "\n")
-			if out == "" {
-				lines = nil
-			}
+			lines := slices.DeleteFunc(slices.Collect(strings.Lines(out)), func(line string) bool { return strings.Contains(line, "  journal  ") })
 			ok := code == c.code && len(lines) == len(c.output) && strings.Contains(msg, c.errors)
 			for i := range min(len(lines), len(c.output)) {
 				ok = ok && regexp.MustCompile("^"+c.output[i]).MatchString(lines[i])
@@ -102,7 +100,7 @@ func TestDoctorClock(t *testing.T) {
 	}
 	_, out, _ := call(t.Context(), map[string]string{"DLM_BACKEND": newStore(t)}, "doctor", "--json", "--ntp", wrong)
 	var list []findingJSON
-	if err := json.Unmarshal([]byte(out), &list); err != nil || len(list) != 1 || list[0].Severity != "warning" || list[0].Check != "local clock" {
+	if err := json.Unmarshal([]byte(out), &list); err != nil || len(list) != 2 || list[0].Severity != "warning" || list[0].Check != "local clock" {
 		t.Errorf("%v: %s", err, out)
 	}
 }

@@ -74,7 +74,7 @@ func TestDoctor(t *testing.T) {
 			var out, msg bytes.Buffer
 			a := &app{Main: &Main{Out: &out, Err: &msg}, connectTimeout: time.Minute}
 			code := 0
-			if err := classify(a.doctor(t.Context(), &dlmurl.Store{}, m, nil, c.json, c.strict)); err != nil {
+			if err := classify(a.doctor(t.Context(), &dlmurl.Store{}, m, nil, nil, c.json, c.strict)); err != nil {
 				exit, _ := errors.AsType[*exitError](err)
 				code = exit.code
 				a.say("%v", exit)
@@ -90,12 +90,12 @@ func TestDoctorOnStoreWithoutSettings(t *testing.T) {
 	t.Parallel()
 	env := map[string]string{"DLM_BACKEND": newStore(t)}
 	code, out, msg := call(t.Context(), env, "doctor", "--strict")
-	if code != 0 || out != "" || !isMessage(msg, "no settings to check") {
+	if code != 0 || !strings.HasPrefix(out, "ok  journal  ") || !isMessage(msg, "no settings to check") {
 		t.Errorf("exit code %d: %s%s", code, out, msg)
 	}
 	code, out, _ = call(t.Context(), env, "doctor", "--json")
 	var list []findingJSON
-	if err := json.Unmarshal([]byte(out), &list); code != 0 || err != nil || list == nil || len(list) != 0 {
+	if err := json.Unmarshal([]byte(out), &list); code != 0 || err != nil || len(list) != 1 {
 		t.Errorf("exit code %d, %v: %s", code, err, out)
 	}
 	if code, _, msg := call(t.Context(), map[string]string{"DLM_BACKEND": "sqlite://" + t.TempDir()}, "doctor"); code != 69 {

@@ -30,7 +30,7 @@ const (
 const exitHelp = `dlm run exits with its command's code. dlm's own codes are:
   1      release --force found nothing to remove
   64     invalid arguments, URL or environment variable
-  69     the store is unreachable or unusable
+  69     the store, or for history the journal, is unreachable or unusable
   70     internal error
   73     verify cannot write its output
   75     the lock is held (-E selects another code)

@@ -57,6 +57,8 @@ func (r *historyReport) writeTable(b *strings.Builder, holds ...history.Hold) {
 	for _, h := range holds {
 		start, duration, waited, exit := r.format(h.Start), round(r.duration(h)).String(), round(h.Waited).String(), "-"
 		switch {
+		case h.StartUnknown:
+			start, duration, waited = "before "+start, "-", "-"
 		case h.Outcome == history.Unknown:
 			duration = ">" + duration
 		case h.Presumed:
@@ -87,7 +89,9 @@ func describeOutcome(h history.Hold) string {
 	if h.ForcedBy != "" {
 		text += " by " + h.ForcedBy
 	}
-	if h.Presumed {
+	if h.Planned && h.Outcome == history.Expired {
+		text += " as planned"
+	} else if h.Presumed {
 		text += " (presumed)"
 	}
 	if h.Reason != "" {
@@ -181,6 +185,8 @@ type (
 		Duration   int64           `json:"duration_ms"`
 		Outcome    history.Outcome `json:"outcome"`
 		Presumed   bool            `json:"presumed"`
+		Planned    bool            `json:"planned,omitempty"`
+		Expires    time.Time       `json:"expires,omitzero"`
 		Reason     string          `json:"reason,omitempty"`
 		ForcedBy   string          `json:"forced_by,omitempty"`
 		ExitStatus *int            `json:"exit_status,omitempty"`
@@ -215,8 +221,11 @@ func (r *historyReport) holdToJSON(h history.Hold) holdJSON {
 		Key: redactKey(h.Key), Token: strconv.FormatInt(h.Token, 10), Owner: h.Owner, Label: h.Label, Client: h.Client,
 		Mode: modeOf(h), Permits: h.Permits, TTL: h.TTL.Milliseconds(), Waited: h.Waited.Milliseconds(),
 		End: r.local(h.End), Duration: r.duration(h).Milliseconds(),
-		Outcome: h.Outcome, Presumed: h.Presumed, Reason: h.Reason, ForcedBy: h.ForcedBy, ExitStatus: h.ExitStatus,
+		Outcome: h.Outcome, Presumed: h.Presumed, Planned: h.Planned, Expires: r.local(h.Expires),
+		Reason: h.Reason, ForcedBy: h.ForcedBy, ExitStatus: h.ExitStatus,
 	}
-	out.Start = r.local(h.Start)
+	if !h.StartUnknown {
+		out.Start = r.local(h.Start)
+	}
 	return out
 }

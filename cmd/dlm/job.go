@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -39,9 +40,11 @@ type job struct {
 	interrupted bool               // dlm received a signal to exit
 	diedOfCtrlC bool               // the command died of Ctrl-C at the terminal
 	sawCtrlC    bool               // the witness has reported a SIGINT
+	lateLoss    *dlm.LostError     // a loss that only the release revealed
 
-	mu       sync.Mutex // guards renewErr
+	mu       sync.Mutex // guards the rest
 	renewErr error      // of the last renewal
+	kept     *dlm.Event // the lease that outlives this process for --min-hold
 }
 
 func newJob(req *request, opts *runOptions, args []string) *job {
@@ -57,8 +60,10 @@ func (j *job) run(ctx context.Context) error {
 		return beforeStart(err)
 	}
 	err := j.supervise(ctx)
+	j.recordExit(ctx, err)
 	closeManager(j.manager, timeouts.Close)
 	if j.diedOfCtrlC {
+		j.recording.close(timeouts.Journal)
 		j.flush()
 		j.dieOfInterrupt()
 	}
@@ -76,6 +81,8 @@ func beforeStart(err error) error {
 // Observe implements [dlm.Observer].
 func (j *job) Observe(e dlm.Event) {
 	switch e.Kind {
+	case dlm.EventReleased:
+		j.noteKept(e)
 	case dlm.EventExtended:
 		if j.setRenewErr(nil) != nil {
 			j.notice("%s was renewed", j.name)
@@ -105,6 +112,7 @@ func (j *job) setRenewErr(err error) error {
 // processes are gone.
 func (j *job) supervise(ctx context.Context) error {
 	if err := j.beginMinHold(ctx); err != nil {
+		_ = j.release() // err says more
 		return beforeStart(err)
 	}
 	if err := j.openTerminal(); err != nil {
@@ -205,6 +213,9 @@ func (j *job) environ() []string {
 		envHeld + "=" + strings.Join(append(slices.Clone(j.enclosing), j.lock.Value), " "),
 		envParentStore + "=" + j.store.String(),
 	}
+	if j.app.journalURL != "" {
+		vars = append(vars, envJournal+"="+j.app.journalURL)
+	}
 	env := slices.DeleteFunc(os.Environ(), func(entry string) bool {
 		return slices.ContainsFunc(vars, func(v string) bool {
 			return strings.HasPrefix(entry, v[:strings.IndexByte(v, '=')+1])
@@ -303,16 +314,14 @@ func (j *job) lose(err error) {
 	default:
 		j.proc.Reschedule(j.plan.Expired(now))
 	}
-	why := map[dlm.LostReason]string{
-		dlm.ReasonExpired: "it was not renewed in time",
-		dlm.ReasonGone:    "it was removed from the store",
-		dlm.ReasonTaken:   "it was removed from the store and has a new holder",
-		dlm.ReasonSession: "the store has ended the session",
-	}[reason]
-	if why == "" {
-		why = err.Error()
-	}
-	j.say("lost %s (token %d): %s; stopping the command", j.name, j.lock.Token, why)
+	j.say("lost %s (token %d): %s; stopping the command", j.name, j.lock.Token, cmp.Or(lossCauses[reason], err.Error()))
+}
+
+var lossCauses = map[dlm.LostReason]string{
+	dlm.ReasonExpired: "it was not renewed in time",
+	dlm.ReasonGone:    "it was removed from the store",
+	dlm.ReasonTaken:   "it was removed from the store and has a new holder",
+	dlm.ReasonSession: "the store has ended the session",
 }
 
 // finish releases the lock when all processes are gone, and turns what happened
@@ -323,7 +332,7 @@ func (j *job) finish(ctx context.Context) error {
 		err := j.releaseAfterMinHold(ctx)
 		if loss, ok := errors.AsType[*dlm.LostError](err); ok && loss.Reason != dlm.ReasonExpired {
 			// It was taken away while the command ran, and not noticed.
-			lost = true
+			lost, j.lateLoss = true, loss
 			j.say("lost %s (token %d) before the command finished: %s", j.name, j.lock.Token, plainError(loss))
 		} else if err != nil {
 			j.say("cannot release %s, which expires within %v: %s",

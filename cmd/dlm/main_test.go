@@ -64,10 +64,11 @@ func newStore(t testing.TB) string {
 	return "sqlite://" + filepath.Join(t.TempDir(), "locks.db")
 }
 
-// environ is the environment of the test without what dlm listens to.
+// environ is the environment of the test without what dlm listens to. The journal is off,
+// because a slow disk would add a warning to the messages that tests check.
 func environ(extra ...string) []string {
 	// Processes with the race detector would take a second to end.
-	env := []string{"GORACE=atexit_sleep_ms=0"}
+	env := []string{"GORACE=atexit_sleep_ms=0", "DLM_JOURNAL=off"}
 	for _, entry := range os.Environ() {
 		if !strings.HasPrefix(entry, "DLM_") && !strings.HasPrefix(entry, "XDG_") {
 			env = append(env, entry)
@@ -187,6 +188,9 @@ func call(ctx context.Context, env map[string]string, args ...string) (code int,
 	var out, err bytes.Buffer
 	m := &Main{Out: &out, Err: &err, LookupEnv: func(name string) (string, bool) {
 		v, ok := env[name]
+		if name == "DLM_JOURNAL" && !ok { // as in environ
+			return "off", true
+		}
 		return v, ok
 	}}
 	m.clockOptions = &clockskew.Options{MaxOffset: time.Minute} // a slow round trip widens the error bound

@@ -60,6 +60,23 @@ func TestFallbackToDefaultFileWarns(t *testing.T) {
 	}
 }
 
+func TestRootLeavesJournalToOwner(t *testing.T) {
+	t.Parallel()
+	if os.Getuid() != 0 {
+		drivertest.Skip(t, "needs root to give a file to another user")
+	}
+	path := filepath.Join(t.TempDir(), "locks.db")
+	ok(t, path, "ls")
+	if err := os.Chown(path, 60001, 60001); err != nil {
+		t.Fatal(err)
+	}
+	_, out, _ := call(t.Context(), map[string]string{"DLM_BACKEND": path, "DLM_JOURNAL": ""}, "doctor", "--connect-timeout=1m")
+	var stat syscall.Stat_t
+	if err := syscall.Stat(path+journalSuffix, &stat); err != nil || stat.Uid != 60001 {
+		t.Errorf("the journal belongs to %d, %v: %s", stat.Uid, err, out)
+	}
+}
+
 func TestGroupSharesFile(t *testing.T) {
 	t.Parallel()
 	if os.Getuid() != 0 {
@@ -72,7 +89,7 @@ func TestGroupSharesFile(t *testing.T) {
 	path := dir + "/shared/locks.db"
 	as := func(uid, group uint32, args ...string) *process {
 		p := prepare(t, "sqlite://"+path+"?group=60000", args...)
-		p.Dir = dir
+		p.Dir, p.Env = dir, append(p.Env, "DLM_JOURNAL=")
 		p.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uid, Gid: uid, Groups: []uint32{group}}}
 		return p.start()
 	}
@@ -85,6 +102,10 @@ func TestGroupSharesFile(t *testing.T) {
 	holder.signal(syscall.SIGTERM)
 	holder.expect(143)
 	member.expect(0)
+	reader := as(60002, 60000, "history", "k")
+	if reader.expect(0); strings.Count(reader.stdout.String(), "released") != 2 {
+		t.Errorf("the members do not share the journal:\n%s%s%s", &reader.stdout, &holder.stderr, &member.stderr)
+	}
 
 	ok(t, path+"-private", "ls")
 	for url, want := range map[string]string{

@@ -21,8 +21,9 @@ held.
 With --force, remove all locks on KEY, whoever holds them. A live holder keeps
 working until its next renewal, while another process may already hold the key,
 so do this only if the holder is gone. --token protects a lock that has changed
-hands in the meantime. The line on standard error is the only record of what was
-removed. The exit code is 1 if there was nothing to remove.`,
+hands in the meantime. What was removed is printed on standard error; dlm history
+shows it, and by whom, if there is a journal. The exit code is 1 if there was
+nothing to remove.`,
 		DisableFlagsInUseLine: true,
 		Args:                  cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

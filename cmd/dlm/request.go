@@ -28,6 +28,7 @@ type request struct {
 	enclosing []string // see envHeld
 	detached  bool     // the lock must outlive this process
 	observer  dlm.Observer
+	recording *recording
 	began     time.Time
 	signals   chan os.Signal
 	queued    chan struct{} // receives when the store has queued the request
@@ -53,6 +54,7 @@ func (a *app) newRequest(opts *lockOptions, key string) (*request, error) {
 		messenger: newMessenger(a, opts.quiet), opts: opts, store: store, key: key, name: opts.describe(key),
 		enclosing: strings.Fields(held), began: time.Now(), signals: make(chan os.Signal, 32), queued: make(chan struct{}, 1),
 	}
+	r.recording = a.record(store, r.say)
 	r.trace.refused = func(err error) {
 		r.notice("warning: the store refuses this client's credentials or request; still waiting for %s: %s", r.name, plainError(err))
 	}
@@ -63,6 +65,7 @@ func (a *app) newRequest(opts *lockOptions, key string) (*request, error) {
 }
 
 func (r *request) close() {
+	r.recording.close(timeouts.Journal)
 	r.messenger.close()
 	signal.Stop(r.signals)
 }
@@ -97,6 +100,7 @@ func (r *request) acquire(parent context.Context) error {
 		return r.failure(ctx, takeErr)
 	}
 	cancel()
+	defer r.recording.close(timeouts.Leave)
 	deadline := time.Now().Add(timeouts.Withdraw)
 	if timeout, ok := errors.AsType[noResponseError](err); ok {
 		_, _, lastErr := r.trace.snapshot()
@@ -165,7 +169,7 @@ func (r *request) take(ctx context.Context) (err error) {
 		return unavailable(ctx, r.store, err)
 	}
 	r.manager, err = dlm.NewManager(&r.trace, &dlm.LockConfig{
-		Observer:   dlm.Observers(r, r.observer),
+		Observer:   dlm.Observers(r, r.observer, r.recording.observer()),
 		MaxRetries: retriesFor(r.tolerableOutage()),
 	})
 	if err != nil {

@@ -30,3 +30,14 @@ func lockStore(t testing.TB, path string) (release func()) {
 		conn.Close()
 	}
 }
+
+func execSQL(t testing.TB, path, statement string) error {
+	t.Helper()
+	db, err := sql.Open("sqlite", "file:"+path)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	_, err = db.ExecContext(t.Context(), statement)
+	return err
+}

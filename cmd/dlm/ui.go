@@ -5,9 +5,13 @@ package main
 import (
 	"context"
 	"os"
+	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/history"
 	"github.com/go-dlm/dlm/internal/daemon"
 )
 
@@ -21,7 +25,7 @@ func (a *app) uiCommand() *cobra.Command {
 
 It is read-only unless --allow-force is set. Without --clients-file, every local
 user can open it. Beyond loopback it needs authentication and TLS, which work
-as in dlm serve.
+as in dlm serve. It shows the same history as dlm history.
 
 The exit code is 78 for invalid settings and 69 if the dashboard cannot start.`,
 		Example: "  dlm ui --backend redis://localhost",
@@ -48,7 +52,22 @@ func (a *app) runUI(ctx context.Context, ui daemon.UI) error {
 		return unavailable(ctx, store, err)
 	}
 	defer backend.Close()
+	if recording := a.record(store, a.say); recording != nil {
+		defer recording.close(timeouts.Journal)
+		ui.History, ui.OnForce = timedReader{recording.journal, a.connectTimeout}, recording.forced
+	}
 	return runServer(ctx, func(ctx context.Context, reload <-chan os.Signal) error {
 		return ui.Run(ctx, store, backend, a.Err, reload)
 	})
+}
+
+// forced records a forced release from the dashboard, which uses no manager.
+func (r *recording) forced(key string, removed []driver.HolderInfo, by string) {
+	now := time.Now()
+	for _, h := range removed {
+		r.recorder.End(history.Hold{
+			Key: key, Token: h.Token, Owner: h.Owner, Mode: h.Mode, TTL: h.TTL,
+			Start: now.Add(-h.Held), StartUnknown: h.Held == 0, End: now, Outcome: history.Forced, ForcedBy: by,
+		})
+	}
 }

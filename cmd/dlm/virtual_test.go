@@ -43,6 +43,7 @@ type virtualHost struct {
 	code   chan int
 	// openHang is how long opening the store ignores its context before it fails.
 	openHang time.Duration
+	isDaemon bool // the store takes reports; see reportingBackend
 
 	mu          sync.Mutex
 	fault       func(context.Context) error // applies to all but the release of a granted lock
@@ -192,6 +193,9 @@ func (h *virtualHost) open(context.Context) (driver.Backend, error) {
 		return nil, errStoreDown
 	}
 	b, err := memlock.New(h.store, nil)
+	if h.isDaemon {
+		return reportingBackend{&virtualBackend{b, h}}, err
+	}
 	return &virtualBackend{b, h}, err
 }
 

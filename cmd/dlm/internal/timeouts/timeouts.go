@@ -12,6 +12,8 @@ const (
 	Leave = 150 * time.Millisecond
 	// Flush bounds the wait for a standard error that nobody reads.
 	Flush = time.Second
+	// Journal bounds the last write to the journal, and the report to the daemon.
+	Journal = time.Second
 	// Probe bounds the search for the cause of a failure.
 	Probe = 500 * time.Millisecond
 	// Witness bounds the wait for the report that a signal reached the whole

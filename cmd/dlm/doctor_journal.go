@@ -1,0 +1,80 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/timespec"
+	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/history"
+)
+
+// checkJournal reports where the history is recorded. Locks work without it, so the finding
+// is never critical.
+func (a *app) checkJournal(ctx context.Context, store *dlmurl.Store) dlm.Finding {
+	f := dlm.Finding{Check: "journal", Severity: dlm.SeverityOK}
+	var page history.Page
+	readLatest := func(ctx context.Context, r history.Reader) (err error) {
+		page, err = r.History(ctx, history.Query{Limit: 1})
+		return err
+	}
+	switch j := a.journalFor(store); {
+	case j != nil:
+		ctx, cancel := context.WithTimeout(ctx, a.connectTimeout)
+		defer cancel()
+		err := j.checkWritable(ctx)
+		if err == nil {
+			err = readLatest(ctx, j)
+		}
+		switch {
+		case err == nil:
+			f.Detail = j.String() + "; " + describeLatest(page)
+		case errors.Is(err, errJournalOff):
+			f.Detail = j.source + " is off"
+		case errors.Is(err, history.ErrNoJournal):
+			f.Severity, f.Detail = dlm.SeverityUnknown, j.String()+" does not exist yet; the first hold creates it"
+		default:
+			f.Severity, f.Detail = dlm.SeverityWarning, "holds are not recorded in "+j.String()+": "+plainError(err)
+			f.Fix = "repair the journal, or set DLM_JOURNAL to another one or to off"
+		}
+	case isDaemon(store):
+		switch err := a.withDaemonHistory(ctx, store, readLatest); {
+		case err == nil:
+			f.Detail = "kept by the daemon; " + describeLatest(page)
+		case errors.Is(err, errors.ErrUnsupported):
+			f.Detail = plainError(err)
+		default:
+			f.Severity, f.Detail = dlm.SeverityUnknown, "cannot read the daemon's history: "+plainError(err)
+		}
+	case a.journalIsOff():
+		f.Detail = a.namedJournal().source + " is off"
+	default:
+		f.Detail = "none is set; to record holds, " + journalAdvice
+	}
+	return f
+}
+
+// checkWritable opens the journal as a recorder does. It creates a missing file, but no tables.
+func (j *journal) checkWritable(ctx context.Context) error {
+	loc, err := j.locate()
+	if err == nil && loc.File == "" {
+		_, err = j.History(ctx, history.Query{Limit: 1})
+	}
+	if err != nil {
+		return err
+	}
+	writer, err := j.open(ctx, history.ReadWrite)
+	if err != nil {
+		return err
+	}
+	return writer.Close()
+}
+
+func describeLatest(page history.Page) string {
+	if len(page.Holds) == 0 {
+		return "no hold is recorded"
+	}
+	return "the latest hold started at " + timespec.Format(page.Holds[0].Start.In(time.Local))
+}

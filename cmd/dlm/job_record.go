@@ -1,0 +1,67 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/history"
+)
+
+// holdReporter is the backend of a dlm:// URL.
+type holdReporter interface {
+	ReportHold(context.Context, history.Hold) error
+}
+
+// ObserveLease implements [dlm.LeaseObserver].
+func (j *job) ObserveLease(e dlm.Event) { j.noteKept(e) }
+
+// noteKept remembers a lease that the store keeps for --min-hold.
+func (j *job) noteKept(e dlm.Event) {
+	if !e.Planned {
+		return
+	}
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.kept = &e
+}
+
+// recordExit adds the exit code to the history. The lock has ended by now.
+func (j *job) recordExit(ctx context.Context, err error) {
+	code := 0
+	if exit, ok := errors.AsType[*exitError](err); ok {
+		code = exit.code
+	}
+	own := history.Hold{Key: j.key, Token: j.lock.Token, Owner: j.lock.Value, ExitStatus: &code}
+	if j.recording != nil {
+		j.recording.recorder.Amend(own)
+	}
+	if daemon, ok := driver.As[holdReporter](j.trace.Backend); ok && !j.app.journalIsOff() {
+		j.report(ctx, daemon, own)
+	}
+}
+
+// report also tells the daemon why the lock was lost, or that its lease is meant to expire.
+// It ignores errors, since an older daemon has no history.
+func (j *job) report(ctx context.Context, daemon holdReporter, own history.Hold) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeouts.Journal)
+	defer cancel()
+	loss, _ := errors.AsType[*dlm.LostError](j.lock.Err())
+	if loss = cmp.Or(loss, j.lateLoss); loss != nil {
+		own.Reason = cmp.Or(lossCauses[loss.Reason], string(loss.Reason))
+	}
+	j.mu.Lock()
+	kept := j.kept
+	j.mu.Unlock()
+	switch {
+	case kept == nil:
+	case kept.Value == own.Owner:
+		own.Expires, own.Planned = kept.Time.Add(kept.Kept), true
+	default:
+		_ = daemon.ReportHold(ctx, history.Hold{Key: j.key, Token: kept.Token, Owner: kept.Value, Expires: kept.Time.Add(kept.Kept), Planned: true})
+	}
+	_ = daemon.ReportHold(ctx, own)
+}

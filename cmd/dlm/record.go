@@ -1,0 +1,61 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/history"
+)
+
+// recording writes the holds of this process to a journal. A nil recording does nothing.
+type recording struct {
+	recorder *history.Recorder
+	journal  *journal
+	say      func(format string, args ...any)
+	warned   sync.Once
+	closed   bool
+}
+
+// record returns a recording for the store's journal, or nil. It touches no file or server
+// until there is something to record.
+func (a *app) record(store *dlmurl.Store, say func(format string, args ...any)) *recording {
+	j := a.journalFor(store)
+	if j == nil {
+		return nil
+	}
+	r := &recording{journal: j, say: say}
+	r.recorder = history.NewRecorder(&history.Location{Open: j.open}, &history.Options{OnError: r.warn})
+	return r
+}
+
+func (r *recording) observer() dlm.Observer {
+	if r == nil {
+		return nil
+	}
+	return r.recorder
+}
+
+// warn reports the first failure. The journal's name replaces the recorder's prefix.
+func (r *recording) warn(err error) {
+	if cause := errors.Unwrap(err); cause != nil && !errors.Is(cause, errJournalOff) {
+		r.warned.Do(func() {
+			r.say("warning: cannot record the history in %v: %s; locks are not affected", r.journal, plainError(cause))
+		})
+	}
+}
+
+// close writes what is left, within the timeout. Close the manager first.
+func (r *recording) close(timeout time.Duration) {
+	if r == nil || r.closed {
+		return
+	}
+	r.closed = true
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	r.warn(r.recorder.Close(ctx))
+	r.warned.Do(func() {}) // the recorder may outlive the command's standard error
+}
