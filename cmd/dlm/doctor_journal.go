@@ -36,7 +36,7 @@ func (a *app) checkJournal(ctx context.Context, store *dlmurl.Store) dlm.Finding
 		case errors.Is(err, history.ErrNoJournal):
 			f.Severity, f.Detail = dlm.SeverityUnknown, j.String()+" does not exist yet; the first hold creates it"
 		default:
-			f.Severity, f.Detail = dlm.SeverityWarning, "holds are not recorded in "+j.String()+": "+plainError(err)
+			f.Severity, f.Detail = dlm.SeverityWarning, "holds are not recorded ("+j.String()+"): "+plainError(err)
 			f.Fix = "repair the journal, or set DLM_JOURNAL to another one or to off"
 		}
 	case isDaemon(store):

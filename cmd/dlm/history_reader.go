@@ -51,7 +51,7 @@ func (a *app) withJournal(ctx context.Context, j *journal, fn func(context.Conte
 	if err == nil || errors.As(err, new(*exitError)) {
 		return err
 	}
-	return exitWith(exitStore, "cannot read the history in %v: %s", j, plainError(err))
+	return exitWith(exitStore, "cannot read the history (%v): %s", j, plainError(err))
 }
 
 // History implements [history.Reader]. It creates nothing.

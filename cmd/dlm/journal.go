@@ -75,7 +75,7 @@ func (j *journal) String() string {
 	if j.lockFile != "" {
 		return "sqlite at " + j.lockFile + journalSuffix
 	}
-	return "the journal of " + j.source
+	return j.source
 }
 
 // locate parses the URL.

@@ -43,7 +43,7 @@ func (r *recording) observer() dlm.Observer {
 func (r *recording) warn(err error) {
 	if cause := errors.Unwrap(err); cause != nil && !errors.Is(cause, errJournalOff) {
 		r.warned.Do(func() {
-			r.say("warning: cannot record the history in %v: %s; locks are not affected", r.journal, plainError(cause))
+			r.say("warning: cannot record the history (%v): %s; locks are not affected", r.journal, plainError(cause))
 		})
 	}
 }
