@@ -21,7 +21,7 @@ type Permission string
 // The permissions. None implies another.
 const (
 	Acquire Permission = "acquire" // acquire, extend and release the client's own locks
-	Read    Permission = "read"    // get, list, check, metrics, cluster status
+	Read    Permission = "read"    // get, list, history, check, metrics, cluster status
 	Resize  Permission = "resize"  // change the capacity of a semaphore in use
 	Force   Permission = "force"   // force-release any client's locks
 	Admin   Permission = "admin"   // change, back up and restore the cluster

@@ -34,8 +34,8 @@ const (
 	AcquireAll
 	Extend
 	Release
-	Downgrade
-	ForceRelease
+	Downgrade    // without a token, also the carrier of [ReportOp]
+	ForceRelease // its Owner names who asks, only for the history
 	// Restore raises the token counter to Token and pauses new grants for TTL.
 	Restore
 	// Initialize is Restore for a new cluster. Later it has no effect.
