@@ -22,6 +22,7 @@ func TestPostgres(t *testing.T) {
 	pg.MustDo("postgres", "CREATE ROLE worker LOGIN PASSWORD 'pw'")
 	t.Run("schema", func(t *testing.T) { testPostgresSchema(t, pg) })
 	t.Run("URL forms", func(t *testing.T) { testPostgresURLForms(t, pg, dir) })
+	t.Run("journal", func(t *testing.T) { testPostgresJournal(t, pg) })
 	t.Run("holder killed", func(t *testing.T) { testPostgresHolderKilled(t, pg) })
 }
 
@@ -46,6 +47,20 @@ func testPostgresSchema(t *testing.T, pg *servers.Postgres) {
 	admin("shema=a").fails(t, 64, "shema", "ls")
 	if out := admin("schema=b&create_schema=true").run(t, 0, "doctor"); !strings.Contains(out, "including doctor, creates") {
 		t.Errorf("doctor says %s", out)
+	}
+}
+
+func testPostgresJournal(t *testing.T, pg *servers.Postgres) {
+	url := pg.URL("postgres") + "&schema=j&create_schema=true"
+	s := store{url: url, env: []string{"DLM_JOURNAL=" + url}}
+	if out := s.run(t, 0, "doctor"); !strings.Contains(out, "the first hold creates it") {
+		t.Errorf("doctor says %s", out)
+	}
+	s.fails(t, 69, "no history has been recorded", "history")
+	// The command ends when it finds its own hold, so the tables exist before dlm exits.
+	s.run(t, 3, "run", "k", "--", "sh", "-c", `until "$0" history k 2>&1 | grep -q ' held$'; do sleep 0.1; done; exit 3`, binary)
+	if out := s.run(t, 0, "history", "k"); !regexp.MustCompile(` 3 +released\n`).MatchString(out) {
+		t.Errorf("history says %s", out)
 	}
 }
 

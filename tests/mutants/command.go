@@ -90,4 +90,20 @@ var commandMutants = []mutant{
 		pkg:  "./cmd/dlm/internal/supervise",
 		test: "^TestFallbackFiresOnTime$",
 	},
+	{
+		name: "command/hanging-journal-delays-the-exit",
+		file: "cmd/dlm/request.go",
+		old:  "r.recording.close(timeouts.Journal)",
+		new:  "r.recording.close(time.Minute)",
+		pkg:  "./cmd/dlm",
+		test: "^TestJournalDelaysOnlyTheExit$",
+	},
+	{
+		name: "command/gap-reads-as-a-free-key",
+		file: "cmd/dlm/history_output.go",
+		old:  "case !r.page.Complete || len(r.page.Gaps) > 0:",
+		new:  "case !r.page.Complete:",
+		pkg:  "./cmd/dlm",
+		test: "^TestHistorySaysNobodyOnlyWithProof$",
+	},
 }
