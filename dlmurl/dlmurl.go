@@ -102,8 +102,8 @@ func Schemes() []string {
 	return slices.Sorted(maps.Keys(parsers))
 }
 
-// Parse validates a URL, a file path or a libpq key=value string, and reads the
-// certificate and secret files it names. It ignores surrounding whitespace and
+// Parse validates a URL, a file path, a libpq key=value string or a MySQL DSN, and reads
+// the certificate and secret files it names. It ignores surrounding whitespace and
 // quotes, and does not connect. Errors match [dlm.ErrInvalid].
 //
 // A nil env means the process environment. The PG* variables always come from

@@ -3,6 +3,8 @@ package dlmurl
 import (
 	"regexp"
 	"strings"
+
+	"github.com/go-dlm/dlm/internal/setting"
 )
 
 const mask = "xxxxx"
@@ -14,7 +16,7 @@ var (
 	secretPort = regexp.MustCompile(`(?s)(://[^:/?\[]*:)\d*[^\d,/?#\s"'].*`)
 )
 
-// Redact replaces the passwords and tokens in a URL or libpq key=value string
+// Redact replaces the passwords and tokens in a URL, a libpq key=value string or a MySQL DSN
 // with "xxxxx". It also handles malformed input, where it may hide more than
 // the secret.
 func Redact(url string) string {
@@ -29,6 +31,9 @@ func Redact(url string) string {
 	patterns := []*regexp.Regexp{secretParam, secretKeyword}
 	if at := strings.LastIndexByte(url, '@'); at >= 0 {
 		hide(passwordStart(url[:at]), at)
+		if colon := strings.IndexByte(url[:at], ':'); colon >= 0 && setting.IsMySQLDSN(url) {
+			hide(colon+1, at) // its password may contain ://
+		}
 	} else {
 		patterns = append(patterns, secretPort)
 	}

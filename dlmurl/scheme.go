@@ -20,13 +20,13 @@ func unknownScheme(scheme, text string) error {
 		return errors.New("write sqlite:///PATH, or the plain path")
 	case "jdbc":
 		return errors.New("remove jdbc: from the start of the URL")
-	case "redis", "rediss", "postgres", "postgresql", "etcd", "etcds", "consul", "consuls", "zk", "zks", "sqlite":
+	case "redis", "rediss", "postgres", "postgresql", "mysql", "mariadb", "etcd", "etcds", "consul", "consuls", "zk", "zks", "sqlite":
 		return fmt.Errorf("this program was built without %s://; import its package from github.com/go-dlm/dlm/backends", scheme)
 	}
 	if !strings.HasPrefix(text, scheme+"://") {
 		return urltext.ErrNoScheme
 	}
-	if name, driver, ok := strings.Cut(scheme, "+"); ok && strings.HasPrefix(name, "postgres") { // as in SQLAlchemy
+	if name, driver, ok := strings.Cut(scheme, "+"); ok && (strings.HasPrefix(name, "postgres") || name == "mysql" || name == "mariadb") { // as in SQLAlchemy
 		return fmt.Errorf("remove +%s from the scheme", driver)
 	}
 	return fmt.Errorf("unknown scheme %q, must be one of: %s", scheme, cmp.Or(strings.Join(Schemes(), ", "), "(no backend is imported)"))

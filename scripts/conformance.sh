@@ -21,6 +21,8 @@ pg) dir=tests/pglock test=TestConformancePg ;;
 pg-bouncer) dir=tests/pglock test=TestConformancePgBouncer ;;
 pg-sql) dir=tests/pglock test=TestConformancePgSQL ;;
 pg-advisory) dir=tests/pglock test=TestConformancePgAdvisory ;;
+mysql) dir=tests/mysqllock test=TestMySQL ;;
+mariadb) dir=tests/mysqllock test=TestMariaDB ;;
 remote) dir=tests/daemon ;;
 zk) dir=tests/zklock test='TestConformance(Single|Three)' ;;
 *) dir=backends/${backend}lock ;;

@@ -41,10 +41,10 @@ The exit code is 78 if a finding is critical, such as an unreachable server.
 
 doctor changes no settings and no existing locks. Like every command, it creates
 a missing SQLite file, and with create_schema=true it creates or upgrades the
-PostgreSQL tables.
+PostgreSQL or MySQL tables.
 
 --ntp also checks this machine's clock, best against three or more servers.
-Locks depend on that clock only if Redis or PostgreSQL runs on this machine.`,
+Locks depend on that clock only if Redis or an SQL server runs on this machine.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var clock *clockskew.Checker
@@ -167,7 +167,7 @@ func clockFindings(r clockskew.Result) []dlm.Finding {
 		f.Severity = dlm.SeverityOK
 	case clockskew.Skewed:
 		f.Severity = dlm.SeverityWarning
-		f.Detail += "; locks depend on it only if Redis or PostgreSQL runs here"
+		f.Detail += "; locks depend on it only if Redis or an SQL server runs here"
 		f.Fix = "run a time service such as chrony on this machine"
 	}
 	list := []dlm.Finding{f}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/internal/setting"
 )
 
 var passwordKeyword = regexp.MustCompile(`(^|\s)(ssl)?password\s*=`)
@@ -20,7 +21,7 @@ var urlSecret = regexp.MustCompile(`(?s)://.*(:.*@|password=|token=)`)
 // redactKey hides the secrets of a store URL that was given as a key. Other keys,
 // including other URLs, are data and stay as they are.
 func redactKey(key string) string {
-	if isStoreURL(key) && urlSecret.MatchString(key) || passwordKeyword.MatchString(key) {
+	if isStoreURL(key) && urlSecret.MatchString(key) || passwordKeyword.MatchString(key) || setting.IsMySQLDSN(key) {
 		return dlmurl.Redact(key)
 	}
 	return key
@@ -36,7 +37,7 @@ func (a *app) redact(text string) string {
 		if strings.HasPrefix(arg, "-") {
 			_, arg, _ = strings.Cut(arg, "=")
 		}
-		if !strings.Contains(arg, "://") && !passwordKeyword.MatchString(arg) {
+		if !strings.Contains(arg, "://") && !passwordKeyword.MatchString(arg) && !setting.IsMySQLDSN(arg) {
 			continue
 		}
 		if safe := dlmurl.Redact(arg); safe != arg {

@@ -15,15 +15,17 @@ func (a *app) schemaCommand() *cobra.Command {
 	var roles []string
 	cmd := &cobra.Command{
 		Use:   "schema",
-		Short: "Print or create the PostgreSQL tables",
+		Short: "Print or create the PostgreSQL or MySQL tables",
 		Long: `PostgreSQL needs dlm's tables and functions before the first lock. The URL's
-schema and prefix parameters select their names. Other stores need no setup.`,
+schema and prefix parameters select their names. MySQL and MariaDB need one
+table, which the parameter table names. Other stores need no setup.`,
 		Example: `  dlm schema apply --backend postgres://admin@db/app --grant worker
-  dlm schema print --grant worker | psql --single-transaction app`,
+  dlm schema print --grant worker | psql --single-transaction app
+  dlm schema apply --backend mysql://admin@db/app --grant 'worker@10.%'`,
 		Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error { return usageError("use dlm schema print or dlm schema apply") },
 	}
-	cmd.PersistentFlags().StringArrayVar(&roles, "grant", nil, "also allow this `role` to use locks (repeatable)")
+	cmd.PersistentFlags().StringArrayVar(&roles, "grant", nil, "also allow this `role` or MySQL account to use locks (repeatable)")
 	cmd.AddCommand(&cobra.Command{
 		Use: "print", Short: "Print the SQL without connecting", Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error { return a.printSchema(roles) },
@@ -37,7 +39,7 @@ schema and prefix parameters select their names. Other stores need no setup.`,
 func (a *app) storeWithSchema() (*dlmurl.Store, error) {
 	store, err := a.store()
 	if err == nil && store.Schema == nil {
-		err = usageError("%v needs no schema; for PostgreSQL, add --backend postgres://HOST/DATABASE", store)
+		err = usageError("%v needs no schema; for PostgreSQL, add --backend postgres://HOST/DATABASE, and for MySQL, mysql://HOST/DATABASE", store)
 	}
 	return store, err
 }

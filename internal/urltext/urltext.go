@@ -34,6 +34,8 @@ func Normalize(text string, env setting.Env) (scheme, normalized string, err err
 	case pathPattern.MatchString(text):
 		text, err = fileURL(text, env)
 		return "sqlite", text, err
+	case setting.IsMySQLDSN(text):
+		return "mysql", text, nil
 	}
 	match := schemePattern.FindStringSubmatch(text)
 	if match == nil || hostPortPattern.MatchString(text) {

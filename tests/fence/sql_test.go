@@ -88,7 +88,7 @@ func sqliteFile(t *testing.T) *database {
 	}
 }
 
-func mariaDB(t *testing.T, s *servers.MariaDB, params ...string) *database {
+func mariaDB(t *testing.T, s *servers.MySQL, params ...string) *database {
 	t.Helper()
 	return &database{
 		dialect: fence.MySQL,

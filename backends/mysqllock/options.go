@@ -1,0 +1,63 @@
+package mysqllock
+
+import (
+	"cmp"
+	"regexp"
+	"strings"
+	"time"
+	"unicode/utf8"
+)
+
+// Options configures a backend. Nil means the defaults, and so does the zero value of
+// each field. Clients exclude each other only if they use the same Table and Prefix.
+type Options struct {
+	// Table is NAME, in the connection's database, or DATABASE.NAME. Each part has up to
+	// 64 ASCII letters, digits and characters of "_-$". Defaults to "dlm_locks".
+	Table string
+	// Prefix separates sets of locks within the table. Up to 128 bytes of UTF-8. Defaults
+	// to none.
+	Prefix string
+	// LivenessWindow bounds how long a dead waiter delays those behind it. It is between
+	// 10ms and 1h, and defaults to 10s.
+	LivenessWindow time.Duration
+	// PollInterval is how often the first waiter of a key reads its row. Later waiters read
+	// less often. It is between 1ms and 1m, and defaults to 50ms.
+	PollInterval time.Duration
+	// ClockSkew is how far a replica's clock can be ahead of the primary's when it takes
+	// over. A crashed holder's lock can last this much longer. At most 1h. Defaults to none.
+	ClockSkew time.Duration
+	// IgnoreServerClock times leases only by the clients' monotonic clocks, so that no step
+	// of the server's clock can end one early. A process then sees a lease expire only after
+	// it has known it for a whole TTL; one that tries once never does.
+	IgnoreServerClock bool
+	// AllowMultiPrimary permits locks on Galera and on a multi-primary replication group,
+	// although those can grant a lock twice.
+	AllowMultiPrimary bool
+}
+
+const (
+	defaultTable = "dlm_locks"
+	maxPrefixLen = 128
+	tableRule    = "NAME or DATABASE.NAME, each of up to 64 letters, digits and characters of _-$"
+)
+
+var tableName = regexp.MustCompile(`^([\w$-]{1,64}\.)?[\w$-]{1,64}$`)
+
+func validPrefix(prefix string) bool { return len(prefix) <= maxPrefixLen && utf8.ValidString(prefix) }
+
+// withDefaults checks the names. Package cas checks the durations.
+func (o *Options) withDefaults() (opts Options, err error) {
+	if o != nil {
+		opts = *o
+	}
+	opts.Table = cmp.Or(opts.Table, defaultTable)
+	switch {
+	case !tableName.MatchString(opts.Table):
+		err = pkg.Invalidf("Options.Table is %q, must be %s", opts.Table, tableRule)
+	case !validPrefix(opts.Prefix):
+		err = pkg.Invalidf("Options.Prefix is %q, must be up to %d bytes of UTF-8", opts.Prefix, maxPrefixLen)
+	}
+	return opts, err
+}
+
+func (o *Options) quotedTable() string { return "`" + strings.Replace(o.Table, ".", "`.`", 1) + "`" }

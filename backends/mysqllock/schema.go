@@ -1,0 +1,170 @@
+package mysqllock
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// SchemaVersion is the version of the table that this package uses.
+const SchemaVersion = 1
+
+// commentPrefix is followed by the version in the table's comment, which is created with
+// the table and survives TRUNCATE.
+const commentPrefix = "dlm schema "
+
+// columns are compared as bytes, and are wide enough that nothing is ever truncated.
+var columns = []struct {
+	name, kind string
+	key        bool
+}{
+	{"prefix", "varbinary(128)", true},
+	{"lock_key", "varbinary(512)", true},
+	{"version", "varbinary(32)", false},
+	{"data", "mediumblob", false},
+	{"written", "datetime(6)", false},
+}
+
+// SchemaSQL returns the statement that creates the table if it is missing.
+func SchemaSQL(opts *Options) (string, error) {
+	o, err := opts.withDefaults()
+	if err != nil {
+		return "", err
+	}
+	return o.createStatement() + ";\n", nil
+}
+
+func (o *Options) createStatement() string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "CREATE TABLE IF NOT EXISTS %s (\n", o.quotedTable())
+	for _, c := range columns {
+		fmt.Fprintf(&b, "  %s %s NOT NULL,\n", c.name, strings.ToUpper(c.kind))
+	}
+	fmt.Fprintf(&b, "  PRIMARY KEY (prefix, lock_key)\n) ENGINE = InnoDB COMMENT = '%s%d'", commentPrefix, SchemaVersion)
+	return b.String()
+}
+
+// GrantSQL returns the statement that lets an account use locks. The account is USER or
+// USER@HOST, and must exist.
+func GrantSQL(account string, opts *Options) (string, error) {
+	o, err := opts.withDefaults()
+	if err != nil {
+		return "", err
+	}
+	text, err := o.grantStatement(account)
+	if err != nil {
+		return "", err
+	}
+	return text + ";\n", nil
+}
+
+// accountPart is a user or a host, with or without quotes.
+var accountPart = regexp.MustCompile(`^(?:'([\w .%/:@$+*-]+)'|([\w .%/:@$+*-]+))$`)
+
+func (o *Options) grantStatement(account string) (string, error) {
+	parts := []string{account}
+	if at := strings.LastIndexByte(account, '@'); at >= 0 {
+		parts = []string{account[:at], account[at+1:]}
+	}
+	for i, part := range parts {
+		match := accountPart.FindStringSubmatch(part)
+		if match == nil {
+			return "", pkg.Invalidf("the account is %q, must be USER or USER@HOST, of letters, digits and characters of _.%%/:@$+*-", account)
+		}
+		parts[i] = "`" + match[1] + match[2] + "`"
+	}
+	// Without this mode, MariaDB would create a missing account, with no password.
+	return "/*M! SET STATEMENT sql_mode = 'NO_AUTO_CREATE_USER' FOR */\nGRANT SELECT, INSERT, UPDATE, DELETE ON " +
+		o.quotedTable() + " TO " + strings.Join(parts, "@"), nil
+}
+
+// CreateSchema creates the table if it is missing, for which the account needs CREATE.
+// Several clients may call it at once. It returns a [*ServerError] if a table of that name
+// is not dlm's, or is newer. See also [GrantSQL].
+func CreateSchema(ctx context.Context, db *sql.DB, opts *Options) error {
+	s, err := newStore(db, opts)
+	if err != nil {
+		return err
+	}
+	return s.createSchema(ctx)
+}
+
+func (s *store) createSchema(ctx context.Context) error {
+	if err := s.verifyTable(ctx); problemOf(err) != ProblemNoSchema {
+		return err
+	}
+	if err := s.administer(ctx, s.opts.createStatement(), "CREATE on the database"); err != nil {
+		return fmt.Errorf("creating the table: %w", err)
+	}
+	return s.verifyTable(ctx)
+}
+
+// administer runs DDL, but not on a replica, where an administrator could.
+func (s *store) administer(ctx context.Context, text, privilege string) error {
+	return s.withConn(ctx, func(c *sql.Conn) error {
+		row, err := queryRow(ctx, c, "SELECT "+isReadOnly+" LIMIT 1 FOR UPDATE")
+		if err != nil {
+			return err
+		}
+		if row[0] == "1" {
+			return readOnlyError(nil)
+		}
+		if _, err = c.ExecContext(ctx, text); problemOf(classify(ctx, err)) == ProblemPermission {
+			return problem(ProblemPermission, err, "use an account that has %s", privilege)
+		}
+		return err
+	})
+}
+
+// oracleTypes undoes MariaDB's sql_mode=ORACLE.
+var oracleTypes = strings.NewReplacer("raw(", "varbinary(", "blob(16777215)", "mediumblob")
+
+// verifyTable refuses a table that could lose a write, or confuse two keys.
+func (s *store) verifyTable(ctx context.Context) error {
+	found, err := s.query(ctx, "SHOW COLUMNS FROM "+s.table)
+	if err != nil {
+		return err
+	}
+	database, name := "DATABASE()", s.opts.Table
+	if before, after, ok := strings.Cut(name, "."); ok {
+		database, name = "'"+before+"'", after
+	}
+	tables, err := s.query(ctx, "SELECT ENGINE, TABLE_COMMENT FROM information_schema.TABLES WHERE TABLE_SCHEMA = "+database+
+		" AND TABLE_NAME = '"+name+"' LIMIT 1")
+	if err != nil {
+		return err
+	}
+	var engine, comment string
+	if len(tables) > 0 {
+		engine, comment = tables[0][0], tables[0][1]
+	}
+	number, ours := strings.CutPrefix(comment, commentPrefix)
+	switch version, _ := strconv.Atoi(number); {
+	case !ours || version < 1:
+		return problem(ProblemWrongTable, nil, "%s is not dlm's, as its comment is not '%s%d'; choose another name "+
+			"(table= in the URL, Options.Table in Go)", s.table, commentPrefix, SchemaVersion)
+	case version > SchemaVersion:
+		return problem(ProblemSchemaVersion, nil, "%s has version %d, but this program supports %d; upgrade dlm", s.table, version, SchemaVersion)
+	case !strings.EqualFold(engine, "InnoDB"):
+		return problem(ProblemWrongTable, nil, "%s uses the engine %s; run ALTER TABLE %[1]s ENGINE = InnoDB", s.table, engine)
+	}
+	for _, c := range columns {
+		if !slices.ContainsFunc(found, func(row []string) bool {
+			return row[0] == c.name && oracleTypes.Replace(row[1]) == c.kind && (row[3] == "PRI") == c.key
+		}) {
+			return s.changedTable("the column " + c.name + " is not " + strings.ToUpper(c.kind) + ", or the primary key differs")
+		}
+	}
+	if len(found) != len(columns) {
+		return s.changedTable("it has further columns")
+	}
+	return nil
+}
+
+func (s *store) changedTable(how string) error {
+	return problem(ProblemWrongTable, nil, "%s was changed: %s; restore the definition that `dlm schema print` shows", s.table, how)
+}

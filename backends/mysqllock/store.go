@@ -1,0 +1,170 @@
+package mysqllock
+
+import (
+	"context"
+	"database/sql"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/go-dlm/dlm/driver/cas"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
+)
+
+// store implements [cas.Store].
+type store struct {
+	*pool
+	opts  Options
+	table string // quoted
+
+	verifying chan struct{}         // a mutex for the first call
+	guard     atomic.Pointer[guard] // nil until the server and the table are verified
+}
+
+func newStore(db *sql.DB, opts *Options) (*store, error) {
+	if db == nil {
+		return nil, pkg.Invalidf("db is nil")
+	}
+	o, err := opts.withDefaults()
+	return &store{pool: &pool{db: db}, opts: o, table: o.quotedTable(), verifying: make(chan struct{}, 1)}, err
+}
+
+// literal encodes bytes so that no character set or sql_mode changes their meaning. With
+// placeholders, the driver would need three round trips.
+func literal(text string) string { return "X'" + hex.EncodeToString([]byte(text)) + "'" }
+
+func (s *store) matchKey(key string) string {
+	return "prefix = " + literal(s.opts.Prefix) + " AND lock_key = " + literal(key)
+}
+
+// recordColumns has times as numbers, which no time zone or driver setting changes.
+const recordColumns = "lock_key, version, data, TIMESTAMPDIFF(MICROSECOND, '1970-01-01', written), " +
+	"TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))"
+
+func parseRecord(row []string) cas.Record {
+	return cas.Record{Key: row[0], Version: row[1], Data: []byte(row[2]), Written: parseMicros(row[3]), Now: parseMicros(row[4])}
+}
+
+// parseMicros returns the zero time for NULL.
+func parseMicros(text string) time.Time {
+	micros, err := strconv.ParseInt(text, 10, 64)
+	if err != nil {
+		return time.Time{}
+	}
+	return time.UnixMicro(micros)
+}
+
+// Get is a locking read. That sees the latest commit at every isolation level, and
+// proxies send it to the primary. The join yields the time even if there is no row.
+func (s *store) Get(ctx context.Context, key string) (cas.Record, error) {
+	r, err := s.run(ctx, statement{
+		head: "SELECT " + recordColumns + " FROM (SELECT 1) AS one LEFT JOIN " + s.table + " ON " + s.matchKey(key) + " WHERE ",
+		tail: " LIMIT 1 FOR UPDATE",
+	})
+	if err != nil {
+		return cas.Record{}, err
+	}
+	if len(r.rows) != 1 {
+		return cas.Record{}, fmt.Errorf("%s: reading a key returned %d rows", pkg, len(r.rows))
+	}
+	record := parseRecord(r.rows[0])
+	record.Key = key
+	return record, nil
+}
+
+func (s *store) Put(ctx context.Context, version string, w cas.Write) (cas.Record, error) {
+	id, data := literal(w.ID), literal(string(w.Data))
+	var head string
+	if version == "" {
+		head = "INSERT INTO " + s.table + " (prefix, lock_key, version, data, written) SELECT " + literal(s.opts.Prefix) + ", " +
+			literal(w.Key) + ", " + id + ", " + data + ", UTC_TIMESTAMP(6) FROM DUAL WHERE "
+	} else {
+		head = "UPDATE " + s.table + " SET version = " + id + ", data = " + data + ", written = UTC_TIMESTAMP(6)" + s.whereVersion(w.Key, version)
+	}
+	if err := s.changeRow(ctx, head); err != nil {
+		return cas.Record{}, err
+	}
+	return cas.Record{Version: w.ID}, nil
+}
+
+func (s *store) Delete(ctx context.Context, key, version string) error {
+	return s.changeRow(ctx, "DELETE FROM "+s.table+s.whereVersion(key, version))
+}
+
+func (s *store) whereVersion(key, version string) string {
+	return " WHERE " + s.matchKey(key) + " AND version = " + literal(version) + " AND "
+}
+
+// changeRow does not depend on clientFoundRows, because every update changes the version.
+func (s *store) changeRow(ctx context.Context, head string) error {
+	r, err := s.run(ctx, statement{head: head, write: true})
+	if errorNumber(err) == erDuplicateKey || err == nil && r.affected == 0 {
+		return cas.ErrConflict
+	}
+	return err
+}
+
+// List ends in FOR UPDATE only for proxies: that locks no row of a derived table.
+func (s *store) List(ctx context.Context, prefix, after string, limit int) ([]cas.Record, error) {
+	r, err := s.run(ctx, statement{
+		head: fmt.Sprintf("SELECT %s FROM (SELECT lock_key, version, data, written FROM %s WHERE prefix = %s AND lock_key > %s "+
+			"AND lock_key >= %s AND lock_key < %s AND ", recordColumns, s.table, literal(s.opts.Prefix), literal(after),
+			literal(prefix), literal(prefix+"\xff")), // UTF-8 has no such byte
+		tail: fmt.Sprintf(" ORDER BY lock_key LIMIT %d) AS page LIMIT %[1]d FOR UPDATE", limit),
+	})
+	if err != nil {
+		return nil, err
+	}
+	records := make([]cas.Record, len(r.rows))
+	for i, row := range r.rows {
+		records[i] = parseRecord(row)
+	}
+	slices.SortFunc(records, func(a, b cas.Record) int { return strings.Compare(a.Key, b.Key) })
+	return records, nil
+}
+
+// run executes a statement on the table.
+func (s *store) run(ctx context.Context, st statement) (r result, err error) {
+	g, err := s.verified(ctx)
+	if err != nil {
+		return r, err
+	}
+	err = s.withConn(ctx, func(c *sql.Conn) (err error) {
+		r, err = g.run(ctx, c, st)
+		return err
+	})
+	return r, err
+}
+
+// verified checks the server and the table, until that succeeds once.
+func (s *store) verified(ctx context.Context) (*guard, error) {
+	if g := s.guard.Load(); g != nil {
+		return g, nil
+	}
+	select {
+	case s.verifying <- struct{}{}:
+		defer func() { <-s.verifying }()
+	case <-ctx.Done():
+		return nil, notSent(ctx, errors.New("the check of the server has not finished"))
+	}
+	if g := s.guard.Load(); g != nil {
+		return g, nil
+	}
+	vars, err := s.readVariables(ctx)
+	if err == nil {
+		err = vars.verify(s.opts.AllowMultiPrimary)
+	}
+	if err == nil {
+		err = s.verifyTable(ctx)
+	}
+	if err != nil {
+		return nil, storeerr.NotApplied(err)
+	}
+	s.guard.Store(newGuard(vars))
+	return s.guard.Load(), nil
+}
