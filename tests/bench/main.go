@@ -8,8 +8,8 @@
 //	go run ./tests/bench scale -clients 1000 -locks 100000 -ttl 30s
 //	go run ./tests/bench publish docs/BENCHMARKS.md bench.json released.json
 //
-// Redis keeps everything in memory. The servers of etcd, PostgreSQL, ZooKeeper and
-// Consul write to the folder for temporary files (TMPDIR) and wait for the disk, as they
+// Redis keeps everything in memory. The servers of etcd, PostgreSQL, MySQL, ZooKeeper
+// and Consul write to the folder for temporary files (TMPDIR) and wait for the disk, as they
 // do by default, so their figures are those of the disk, too.
 //
 // The workloads:

@@ -26,6 +26,7 @@ var releasedKinds = []releasedKind{
 	{"raft", releasedRaft},
 	{"redis-quorum", func(tb servers.TB) releasedStore { return releasedRedis(tb, "redis+quorum", 3) }},
 	{"postgres", func(tb servers.TB) releasedStore { return releasedPostgres(tb, "table") }},
+	{"mysql", releasedMySQL},
 	{"etcd", releasedEtcd},
 	{"zookeeper", releasedZooKeeper},
 	{"postgres-advisory", func(tb servers.TB) releasedStore { return releasedPostgres(tb, "advisory") }},

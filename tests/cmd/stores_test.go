@@ -25,16 +25,13 @@ import (
 // The scenarios of one store share its server and use different keys.
 func TestEveryStore(t *testing.T) {
 	// Start the servers one at a time, before the parallel tests compete for the CPU.
-	urls := map[string]string{}
-	for _, kind := range rig.Stores {
-		urls[kind.Name] = rig.PatientURL(kind.Start(t).URL)
-	}
+	urls := rig.StartStores(t)
 	t.Parallel()
-	for _, kind := range rig.Stores {
-		t.Run(kind.Name, func(t *testing.T) {
+	for name, url := range urls {
+		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := store{url: urls[kind.Name]}
-			s.sessions = slices.Contains([]string{"etcd", "zookeeper", "consul", "postgres-advisory"}, kind.Name)
+			s := store{url: rig.PatientURL(url)}
+			s.sessions = slices.Contains([]string{"etcd", "zookeeper", "consul", "postgres-advisory"}, name)
 			s.run(t, 0, "run", "first", "true")
 			for name, scenario := range map[string]func(*testing.T, store){
 				"commands": testCommands, "min-hold": testMinHold, "min-hold ends": testMinHoldEnds, "handles": testHandles,

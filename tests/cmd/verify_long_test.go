@@ -17,8 +17,8 @@ func TestVerifyOnEveryStore(t *testing.T) {
 	}
 	nodes := servers.StartDLMCluster(t, 3, servers.DLMConfig{Program: binary})
 	stores["raft"] = store{url: "dlm://" + strings.Join(servers.DLMAddrs(nodes), ",")}
-	for _, kind := range rig.Stores {
-		stores[kind.Name] = store{url: kind.Start(t).URL}
+	for name, url := range rig.StartStores(t) {
+		stores[name] = store{url: url}
 	}
 	for name, s := range stores {
 		t.Run(name, func(t *testing.T) {

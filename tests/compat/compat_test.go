@@ -55,6 +55,9 @@ func forEachRelease(t *testing.T, releases []string, test func(t *testing.T, old
 func TestReleaseBesideCurrent(t *testing.T) {
 	forEachRelease(t, oldBinaries, func(t *testing.T, old string) {
 		for _, kind := range append(slices.Clone(rig.Stores), redisCluster) {
+			if lacksStore(t, old, kind.Name) {
+				continue
+			}
 			t.Run(kind.Name+"/created by the release", func(t *testing.T) {
 				url := rig.PatientURL(kind.Start(t).URL)
 				alternate(t, command{old, url}, command{newBinary, url}, 0)
@@ -65,6 +68,18 @@ func TestReleaseBesideCurrent(t *testing.T) {
 			})
 		}
 	})
+}
+
+// lacksStore reports whether a release is older than the backend of a store.
+func lacksStore(t *testing.T, old, name string) bool {
+	if name != "mysql" && name != "kubernetes" {
+		return false // every release has the others
+	}
+	out, err := servers.ChildCommand(t.Context(), old, "help", "urls").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return !strings.Contains(string(out), name+"://")
 }
 
 // In a cluster, both versions must also agree on the slots of a lock's keys.

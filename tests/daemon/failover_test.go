@@ -79,7 +79,7 @@ func withLongLivenessWindow(storeURL string) string {
 func TestStoreFailoverBetweenDaemons(t *testing.T) {
 	t.Parallel()
 	for _, kind := range rig.Stores {
-		if !slices.Contains([]string{"sqlite", "redis", "postgres"}, kind.Name) {
+		if !slices.Contains([]string{"sqlite", "redis", "postgres", "mysql"}, kind.Name) {
 			continue
 		}
 		t.Run(kind.Name, func(t *testing.T) {

@@ -92,7 +92,7 @@ func TestRequestIsResumedOnAnotherNode(t *testing.T) {
 		resumeElsewhere(t, hosts[i].node, hosts[(i+1)%3].node)
 	})
 	for _, kind := range rig.Stores {
-		if slices.Contains([]string{"sqlite", "redis", "postgres"}, kind.Name) {
+		if slices.Contains([]string{"sqlite", "redis", "postgres", "mysql"}, kind.Name) {
 			t.Run(kind.Name, func(t *testing.T) {
 				storeURL := strings.Replace(withLongLivenessWindow(kind.Start(t).URL), "window=1m", "window=10m", 1)
 				resumeElsewhere(t, serve(t, "--store", storeURL).ready(), serve(t, "--store", storeURL).ready())

@@ -39,7 +39,11 @@ func TestEveryStoreHasEveryState(t *testing.T) {
 
 var cellsRun, cellsNotApplicable atomic.Int64
 
+// table is the running TestFaultTable. It stops the servers that rows share.
+var table *testing.T
+
 func TestFaultTable(t *testing.T) {
+	table = t
 	t.Cleanup(func() { t.Logf("%d cells ran, and %d do not apply", cellsRun.Swap(0), cellsNotApplicable.Swap(0)) })
 	for _, store := range slices.Sorted(maps.Keys(stores)) {
 		for _, r := range stores[store] {

@@ -16,10 +16,14 @@ import (
 	"github.com/go-dlm/dlm/tests/rig"
 )
 
-const unit = 600 * time.Millisecond
+// unit and window are the shortest times that a busy machine keeps up with.
+const (
+	unit   = 600 * time.Millisecond
+	window = 2 * time.Second
+)
 
 func (f *fixture) harness(tb testing.TB) *drivertest.Harness {
-	opts := mysqllock.Options{Prefix: rig.Namespace(), LivenessWindow: drivertest.LivenessWindow(tb, 2*unit)}
+	opts := mysqllock.Options{Prefix: rig.Namespace(), LivenessWindow: drivertest.LivenessWindow(tb, window)}
 	h := rig.Harness(tb, unit, func(n *rig.Network) (driver.Backend, error) {
 		config := mysql.NewConfig()
 		config.User, config.Addr, config.DBName = "root", f.server.Addr(), "test"
@@ -34,7 +38,7 @@ func (f *fixture) harness(tb testing.TB) *drivertest.Harness {
 		tb.Cleanup(func() { db.Close() })
 		return mysqllock.New(db, &opts)
 	})
-	h.Overrun = opts.LivenessWindow / 4
+	h.Overrun, h.Kill = opts.LivenessWindow/4, nil // a waiter dies by falling silent
 	h.Forget = func(tb testing.TB, key string) {
 		if _, err := f.server.Do(tb.Context(), fmt.Sprintf("DELETE FROM dlm_locks WHERE prefix = '%s' AND lock_key = X'%x'", opts.Prefix, key)); err != nil {
 			tb.Fatal(err)

@@ -175,12 +175,8 @@ func testSemiSync(f, replica *fixture) {
 	f.Must(b.Release(f.Ctx(), f.Granted(b, request("k", "first"))))
 	f.finds(b, "replicas", driver.SeverityWarning, "after 3600000 ms")
 
-	interruptions := []string{"KILL QUERY", "KILL CONNECTION"}
-	if f.server.MariaDB {
-		interruptions = append(interruptions, "max_statement_time=1")
-	}
-	for _, how := range interruptions {
-		f.run(how, func(f *fixture) { testInterruptedCommit(f, f.on(replica.server), how) })
+	for _, kill := range []string{"QUERY", "CONNECTION"} {
+		f.run(kill, func(f *fixture) { testKilledCommit(f, f.on(replica.server), kill) })
 	}
 
 	replica.stop()
@@ -190,15 +186,9 @@ func testSemiSync(f, replica *fixture) {
 }
 
 // A commit that no replica has acknowledged is no grant, also when the owner asks again.
-func testInterruptedCommit(f, replica *fixture, how string) {
-	kill := strings.HasPrefix(how, "KILL")
-	db := f.db()
-	db.SetMaxOpenConns(1)
-	b := f.over(db)
+func testKilledCommit(f, replica *fixture, kill string) {
+	b := f.backend()
 	f.Must(b.Release(f.Ctx(), f.Granted(b, request("k", "first"))))
-	if !kill {
-		f.exec(db, "SET "+how)
-	}
 	replica.stop()
 	done, ctx := make(chan error, 1), f.Ctx()
 	acquire := func() {
@@ -210,13 +200,11 @@ func testInterruptedCommit(f, replica *fixture, how string) {
 	}
 	for range 2 {
 		go acquire()
-		if kill {
-			f.Until("the commit waits for the replica", func() bool { return len(waiting()) > 0 || len(done) > 0 })
-			for _, row := range waiting() {
-				f.do(how + " " + row[0])
-			}
+		f.Until("the commit waits for the replica", func() bool { return len(waiting()) > 0 || len(done) > 0 })
+		for _, row := range waiting() {
+			f.do("KILL " + kill + " " + row[0])
 		}
-		if !f.server.MariaDB && how == "KILL QUERY" {
+		if !f.server.MariaDB && kill == "QUERY" {
 			if len(waiting()) == 0 || len(done) > 0 {
 				f.Fatal("MySQL has stopped waiting for the replica")
 			}

@@ -43,6 +43,10 @@ var Stores = []StoreKind{
 		s := servers.StartPostgres(tb, nil)
 		return Store{s.URL("postgres") + "&create_schema=true&mode=advisory", s.Kill}
 	}},
+	{"mysql", func(tb testing.TB) Store {
+		s := servers.StartMySQL(tb)
+		return Store{s.URL("create_schema=true"), s.Kill}
+	}},
 	{"zookeeper", func(tb testing.TB) Store {
 		s := servers.StartZooKeeper(tb, nil)[0]
 		return Store{"zk://" + s.Addr(), s.Kill}
@@ -52,6 +56,28 @@ var Stores = []StoreKind{
 		return Store{"consul://" + s.Addr(), s.Kill}
 	}},
 }
+
+// StartStores starts all stores, one at a time, and returns their URLs by name. It leaves
+// out those that are not installed, each with a skipped subtest.
+func StartStores(t *testing.T) map[string]string {
+	urls := map[string]string{}
+	for _, kind := range Stores {
+		t.Run("start "+kind.Name, func(sub *testing.T) { urls[kind.Name] = kind.Start(Outlive(sub, t)).URL })
+	}
+	return urls
+}
+
+// Outlive lets a subtest start a server that lasts until the parent ends.
+func Outlive(sub, parent testing.TB) testing.TB { return outliving{sub, parent} }
+
+type outliving struct {
+	testing.TB
+	parent testing.TB
+}
+
+func (o outliving) Cleanup(f func())                { o.parent.Cleanup(f) }
+func (o outliving) Logf(format string, args ...any) { o.parent.Logf(format, args...) }
+func (o outliving) TempDir() string                 { return o.parent.TempDir() }
 
 func startQuorum(tb testing.TB) Store {
 	nodes := servers.StartMasters(tb, 3, nil)

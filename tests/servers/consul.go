@@ -87,7 +87,7 @@ func startConsul(tb TB, n int, cfg *ConsulConfig, cluster []*Consul) []*Consul {
 	}
 	var memory string
 	if !cfg.Sync {
-		memory = consulMemoryDir(tb)
+		memory = tempMemoryDir(tb)
 	}
 	spec := memberSpec{what: "Consul", bin: cmp.Or(cfg.Program, bin), count: n, extraPorts: 2, tls: cfg.TLS}
 	return startMembers(tb, spec, func(i int, all []*Consul) {
@@ -153,24 +153,6 @@ func (c *Consul) hcl(cfg *ConsulConfig) string {
 		hcl += fmt.Sprintf(`tls{https{cert_file=%q key_file=%q}} ports{http=-1} `, filepath.Join(c.dir, certFile), filepath.Join(c.dir, keyFile))
 	}
 	return hcl + cfg.HCL
-}
-
-// consulMemoryDir returns a temporary directory in memory, or "" if there is none.
-func consulMemoryDir(tb TB) string {
-	root := MemoryDir()
-	if root == "" {
-		return ""
-	}
-	dir, err := os.MkdirTemp(root, "dlm-servers-")
-	if err != nil {
-		return ""
-	}
-	tb.Cleanup(func() {
-		if err := os.RemoveAll(dir); err != nil {
-			tb.Logf("servers: %v", err)
-		}
-	})
-	return dir
 }
 
 // Node returns the agent's name in the catalog.

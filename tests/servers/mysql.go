@@ -1,6 +1,7 @@
 package servers
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"database/sql"
@@ -24,7 +25,12 @@ type MySQL struct {
 	daemon
 	// MariaDB tells the two products apart.
 	MariaDB bool
+	data    string
 }
+
+// OnDisk is the setting for a server whose data is on disk. Otherwise it is in memory if
+// there is room, where a sync costs nothing.
+const OnDisk = "--innodb-flush-method=O_DIRECT"
 
 // SemiSync are the settings of a primary, of either product, whose commits wait for a replica.
 var SemiSync = []string{
@@ -74,8 +80,6 @@ func StartMariaDB(tb TB, settings ...string) *MySQL {
 	return m
 }
 
-func (m *MySQL) data() string { return filepath.Join(m.dir, "data") }
-
 // arguments are shared with the program that initializes the data.
 func (m *MySQL) arguments(data string) []string {
 	// A server removes the temporary tables that it finds when it starts.
@@ -88,9 +92,13 @@ func (m *MySQL) arguments(data string) []string {
 
 func (m *MySQL) start(settings []string, initialize func(data string) error) {
 	m.tb.Helper()
+	var memory string
+	if !slices.Contains(settings, OnDisk) {
+		memory = tempMemoryDir(m.tb)
+	}
 	m.argv = func() []string {
 		port := strconv.Itoa(m.port)
-		return slices.Concat(m.arguments(m.data()), []string{
+		return slices.Concat(m.arguments(m.data), []string{
 			"--port=" + port, "--bind-address=127.0.0.1", "--socket=" + m.Socket(), "--server-id=" + port,
 			"--ssl-cert=" + filepath.Join(m.dir, certFile), "--ssl-key=" + filepath.Join(m.dir, keyFile),
 			"--innodb-buffer-pool-size=32M", "--max-connections=1000", "--relay-log=relay", "--relay-log-recovery=ON",
@@ -98,12 +106,13 @@ func (m *MySQL) start(settings []string, initialize func(data string) error) {
 	}
 	m.ready = func(ctx context.Context) error {
 		rows, err := m.Do(ctx, "SELECT @@datadir")
-		if err == nil && filepath.Clean(rows[0][0]) != m.data() {
+		if err == nil && filepath.Clean(rows[0][0]) != m.data {
 			err = fmt.Errorf("another server has the port, with data in %s", rows[0][0])
 		}
 		return err
 	}
 	m.begin(func() error {
+		m.data = filepath.Join(cmp.Or(memory, m.dir), "data")
 		id, err := theIdentity()
 		if err != nil {
 			return err
@@ -112,7 +121,7 @@ func (m *MySQL) start(settings []string, initialize func(data string) error) {
 		if err != nil {
 			return err
 		}
-		return errors.Join(id.write(m.dir), os.CopyFS(m.data(), os.DirFS(template)))
+		return errors.Join(id.write(m.dir), os.CopyFS(m.data, os.DirFS(template)))
 	})
 }
 

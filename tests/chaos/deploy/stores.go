@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/tests/clients/agent"
+	"github.com/go-dlm/dlm/tests/servers"
 )
 
 // TTL is the TTL of all locks: the shortest that Consul allows by default.
@@ -108,6 +109,8 @@ func Stores() []Store {
 		raftClients,
 		{Name: "postgres", Features: primary | tables | CommitWaits, Expiry: 21 * s, Unsafe: forward, Start: postgresWith("table", "dlm.keys")},
 		{Name: "postgres-advisory", Features: secured | Switchover | tables, Expiry: 60 * s, Unsafe: restarts, Start: postgresWith("advisory", "dlm.adv_holds")},
+		{Name: "mysql", Features: secured | tables, Expiry: 23 * s, Failover: 10 * s, Unsafe: forward, Start: mysqlWith(servers.StartMySQL)},
+		{Name: "mariadb", Features: secured | tables, Expiry: 23 * s, Failover: 10 * s, Unsafe: forward, Start: mysqlWith(servers.StartMariaDB)},
 		quorum,
 		quorum.usedBy("redsync", func(d *Deployment) string { return loginURL("redsync", d.Nodes...) }),
 		sentinel,

@@ -1,0 +1,92 @@
+//go:build linux
+
+package deploy
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+
+	"github.com/go-dlm/dlm/backends/mysqllock"
+	"github.com/go-dlm/dlm/tests/servers"
+)
+
+// mysqlPair is a primary whose commits wait for a semi-synchronous replica, for up to the
+// default of 10 s. The replica is never promoted.
+type mysqlPair struct {
+	env              *Env
+	primary, replica *servers.MySQL
+}
+
+func mysqlWith(start func(servers.TB, ...string) *servers.MySQL) func(*Env) *Deployment {
+	return func(e *Env) *Deployment {
+		p := &mysqlPair{e, start(e, servers.SemiSync...), start(e, "--read-only")}
+		p.replica.Follow(p.primary)
+		schema, err := mysqllock.SchemaSQL(nil)
+		e.Must(err)
+		grant, err := mysqllock.GrantSQL(user, nil)
+		e.Must(err)
+		p.primary.MustDo(fmt.Sprintf("CREATE USER %s IDENTIFIED BY '%s'; %s%s", user, password, schema, grant))
+		return &Deployment{
+			Nodes:     asNodes(p.primary, p.replica),
+			URLs:      []string{loginURL("mysql", p.primary) + "/test"},
+			Leader:    func(int) Node { return p.primary },
+			Settle:    p.settle,
+			Refuse:    p.refuse,
+			LockRows:  p.lockRows,
+			LockTable: p.lockTable,
+		}
+	}
+}
+
+// settle reconnects the replica, which would take a minute to notice a silent connection.
+func (p *mysqlPair) settle() {
+	p.replica.MustDo("STOP REPLICA; START REPLICA")
+	p.replica.CatchUp(p.primary)
+}
+
+func (p *mysqlPair) setPassword(to string) {
+	p.primary.MustDo(fmt.Sprintf("ALTER USER %s IDENTIFIED BY '%s'", user, to))
+}
+
+// refuse changes the password and ends the clients' sessions.
+func (p *mysqlPair) refuse() (accept func()) {
+	p.setPassword(otherPassword)
+	ctx, cancel := context.WithTimeout(context.Background(), stepTimeout)
+	defer cancel()
+	for _, row := range p.primary.MustDo("SELECT id FROM information_schema.processlist WHERE user = '" + user + "'") {
+		_, _ = p.primary.Do(ctx, "KILL "+row[0]) // the session may have ended
+	}
+	return func() { p.setPassword(password) }
+}
+
+// connect opens a pool of one connection to the primary. Closing it ends its locks.
+func (p *mysqlPair) connect() (db *sql.DB, disconnect func()) {
+	db, err := servers.OpenMySQL(p.primary.DSN("test", "readTimeout="+stepTimeout.String()))
+	p.env.Must(err)
+	db.SetMaxOpenConns(1)
+	return db, func() { p.env.Must(db.Close()) }
+}
+
+func (p *mysqlPair) lockTable() (unlock func()) {
+	db, disconnect := p.connect()
+	_, err := db.ExecContext(context.Background(), "LOCK TABLES dlm_locks WRITE")
+	p.env.Must(err)
+	return disconnect
+}
+
+// lockRows locks the rows of the two keys that were written last.
+func (p *mysqlPair) lockRows(int) (unlock func()) {
+	db, disconnect := p.connect()
+	_, err := db.ExecContext(context.Background(), "BEGIN")
+	p.env.Must(err)
+	rows := p.primary.MustDo("SELECT HEX(lock_key) FROM dlm_locks WHERE lock_key > '' ORDER BY written DESC LIMIT 2")
+	if len(rows) == 0 {
+		p.env.Fatalf("no key has a row")
+	}
+	for _, row := range rows {
+		_, err := db.ExecContext(context.Background(), "SELECT 1 FROM dlm_locks WHERE prefix = '' AND lock_key = X'"+row[0]+"' FOR UPDATE")
+		p.env.Must(err)
+	}
+	return disconnect
+}

@@ -1,0 +1,25 @@
+package main
+
+var mysqlMutants = []mutant{
+	{
+		name: "mysql/uncommitted-write-counts",
+		file: "backends/mysqllock/guard.go",
+		old:  "if !inTransaction(c) {\n\t\tr, err := execute(ctx, c, st.head+g.failIfAny+st.tail, st.write)",
+		new:  "if inTransaction(c) || true {\n\t\tr, err := execute(ctx, c, st.head+failIf(isReadOnly)+st.tail, st.write)",
+		pkg:  "./tests/mysqllock", test: "^TestMariaDB$/^OpenTransaction$",
+	},
+	{
+		name: "mysql/administrator-writes-to-a-demoted-primary",
+		file: "backends/mysqllock/guard.go",
+		old:  "failIf(isReadOnly, isManualCommit, isChained, g.isStatementLog)",
+		new:  "failIf(isManualCommit, isChained, g.isStatementLog)",
+		pkg:  "./tests/mysqllock", test: "^TestReplicatedMariaDB$/^Demotion$",
+	},
+	{
+		name: "mysql/killed-commit-counts",
+		file: "backends/mysqllock/guard.go",
+		old:  "if g.mariaDB && st.write {",
+		new:  "if g.mariaDB && st.write && false {",
+		pkg:  "./tests/mysqllock", test: "^TestReplicatedMariaDB$/^SemiSync$",
+	},
+}
