@@ -1,10 +1,16 @@
 package cmd_test
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
+	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/internal/longtest"
+	"github.com/go-dlm/dlm/tests/rig"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -40,4 +46,53 @@ func TestMySQL(t *testing.T) {
 	waiting, _ := worker.hold(t, "k")
 	server.Restart()
 	waiting.let()
+}
+
+// The holder outlasts its TTL while 100 processes write its row, and then all of them run.
+func TestMySQLCrowd(t *testing.T) {
+	t.Run("mysql", func(t *testing.T) { testMySQLCrowd(t, servers.StartMySQL(t)) })
+	if longtest.Enabled {
+		t.Run("mariadb", func(t *testing.T) { testMySQLCrowd(t, servers.StartMariaDB(t)) })
+	}
+}
+
+func testMySQLCrowd(t *testing.T, server *servers.MySQL) {
+	const waiters, ttl = 100, 3 * time.Second
+	f, s := rig.Fixture{T: t}, store{url: server.URL("create_schema=true")}
+	backend, err := dlmurl.OpenBackend(f.Ctx(), s.url)
+	f.Must(err)
+	m := f.Manage(backend, nil)
+	held := f.Acquire(m, "k", ttl)
+	tokens := filepath.Join(t.TempDir(), "tokens")
+	var all []*process
+	for range waiters {
+		all = append(all, s.start(t, "run", "k", "--", "sh", "-c", `echo $DLM_TOKEN >>"$0"`, tokens))
+	}
+	for _, p := range all {
+		p.says("waiting for")
+	}
+	queued := time.Now()
+	f.Until("the holder has renewed for longer than its TTL", func() bool {
+		f.Held(held)
+		return held.Deadline().After(queued.Add(2 * ttl))
+	})
+	if i := s.get(t, "k"); len(i.Waiters) != waiters {
+		t.Errorf("%d waiters, want %d", len(i.Waiters), waiters)
+	}
+	f.Release(held)
+	for _, p := range all {
+		p.expect(0)
+	}
+	text, err := os.ReadFile(tokens)
+	f.Must(err)
+	last, granted := held.Token, strings.Fields(string(text))
+	for _, token := range granted {
+		if number(t, token) <= last {
+			t.Errorf("token %s follows %d", token, last)
+		}
+		last = number(t, token)
+	}
+	if len(granted) != waiters {
+		t.Errorf("%d of %d jobs ran", len(granted), waiters)
+	}
 }

@@ -5,53 +5,9 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
-	"time"
 
 	"github.com/go-dlm/dlm/tests/rig"
 )
-
-// The holder outlasts its TTL while 100 clients poll and refresh their tickets.
-func testCrowd(f *fixture) {
-	const waiters, ttl = 100, 3 * time.Second
-	b := f.backend()
-	held := f.Acquire(f.Manage(b, nil), "k", ttl)
-	var inside, last atomic.Int64
-	last.Store(held.Token)
-	var all sync.WaitGroup
-	defer all.Wait()
-	ctx := f.Ctx()
-	for range waiters {
-		m := f.Manage(f.backend(), nil)
-		all.Go(func() {
-			l, err := m.AcquireLock(ctx, "k", time.Minute)
-			if err != nil {
-				f.Errorf("a waiter was not served: %v", err)
-				return
-			}
-			if n, before := inside.Add(1), last.Swap(l.Token); n != 1 || l.Token <= before || held.Err() == nil {
-				f.Errorf("%d holders; token %d follows %d; the first lock has the error %v", n, l.Token, before, held.Err())
-			}
-			inside.Add(-1)
-			if err := l.Release(ctx); err != nil {
-				f.Errorf("releasing: %v", err)
-			}
-		})
-	}
-	f.Until("all are queued", func() bool {
-		f.Held(held)
-		info, err := b.Inspect(ctx, "k")
-		f.Must(err)
-		return len(info.Waiters) == waiters
-	})
-	queued := time.Now()
-	f.Until("the holder has renewed for longer than its TTL", func() bool {
-		f.Held(held)
-		return held.Deadline().After(queued.Add(2 * ttl))
-	})
-	f.Release(held)
-}
 
 // distinctKeys are equal under some collation, or break some way of quoting. They are sorted.
 var distinctKeys = []string{"Job", "a'b\"c`\\", "job", "job ", "job%", "jöb", strings.Repeat("k", 511) + "a", strings.Repeat("k", 511) + "b", "😀", "😁"}

@@ -28,7 +28,6 @@ func testProduct(t *testing.T, start product) {
 		{"Conformance", testConformance},
 		{"Operations", testOperations},
 		{"Patterns", testPatterns},
-		{"Crowd", testCrowd},
 		{"KeysAreBytes", testKeysAreBytes},
 		{"TokensAfterDeletion", testTokensAfterDeletion},
 		{"ReleasedKeysLeaveNoRows", testReleasedKeysLeaveNoRows},
