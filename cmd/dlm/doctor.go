@@ -59,7 +59,7 @@ Locks depend on that clock only if Redis or an SQL server runs on this machine.`
 				return err
 			}
 			return a.withManagerOn(cmd.Context(), store, func(ctx context.Context, m *dlm.Manager) error {
-				journal := make(chan dlm.Finding, 1)
+				journal := make(chan []dlm.Finding, 1)
 				go func() { journal <- a.checkJournal(ctx, store) }()
 				return a.doctor(ctx, store, m, clock, journal, asJSON, strict)
 			})
@@ -106,7 +106,7 @@ func (a *app) checkStore(ctx context.Context, store *dlmurl.Store, m *dlm.Manage
 
 // doctor checks the store, and adds the findings of the clock and the journal unless they are nil.
 func (a *app) doctor(ctx context.Context, store *dlmurl.Store, m *dlm.Manager, clock *clockskew.Checker,
-	journal <-chan dlm.Finding, asJSON, strict bool,
+	journal <-chan []dlm.Finding, asJSON, strict bool,
 ) error {
 	findings, err := a.checkStore(ctx, store, m)
 	if err != nil {
@@ -121,8 +121,8 @@ func (a *app) doctor(ctx context.Context, store *dlmurl.Store, m *dlm.Manager, c
 	}
 	if journal != nil {
 		select {
-		case f := <-journal:
-			findings = append(findings, f)
+		case more := <-journal:
+			findings = append(findings, more...)
 		case <-ctx.Done():
 			return ctx.Err()
 		}

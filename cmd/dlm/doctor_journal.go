@@ -11,22 +11,18 @@ import (
 	"github.com/go-dlm/dlm/history"
 )
 
-// checkJournal reports where the history is recorded. Locks work without it, so the finding
-// is never critical.
-func (a *app) checkJournal(ctx context.Context, store *dlmurl.Store) dlm.Finding {
+// checkJournal reports where this process records holds. Locks work without a journal, so no
+// finding is critical. A daemon reports on its own journal.
+func (a *app) checkJournal(ctx context.Context, store *dlmurl.Store) []dlm.Finding {
 	f := dlm.Finding{Check: "journal", Severity: dlm.SeverityOK}
-	var page history.Page
-	readLatest := func(ctx context.Context, r history.Reader) (err error) {
-		page, err = r.History(ctx, history.Query{Limit: 1})
-		return err
-	}
 	switch j := a.journalFor(store); {
 	case j != nil:
 		ctx, cancel := context.WithTimeout(ctx, a.connectTimeout)
 		defer cancel()
+		var page history.Page
 		err := j.checkWritable(ctx)
 		if err == nil {
-			err = readLatest(ctx, j)
+			page, err = j.History(ctx, history.Query{Limit: 1})
 		}
 		switch {
 		case err == nil:
@@ -34,26 +30,19 @@ func (a *app) checkJournal(ctx context.Context, store *dlmurl.Store) dlm.Finding
 		case errors.Is(err, errJournalOff):
 			f.Detail = j.source + " is off"
 		case errors.Is(err, history.ErrNoJournal):
-			f.Severity, f.Detail = dlm.SeverityUnknown, j.String()+" does not exist yet; the first hold creates it"
+			f.Severity, f.Detail = dlm.SeverityUnknown, j.String()+" does not exist yet; the first hold creates it, unless create_schema is false"
 		default:
 			f.Severity, f.Detail = dlm.SeverityWarning, "holds are not recorded ("+j.String()+"): "+plainError(err)
 			f.Fix = "repair the journal, or set DLM_JOURNAL to another one or to off"
 		}
 	case isDaemon(store):
-		switch err := a.withDaemonHistory(ctx, store, readLatest); {
-		case err == nil:
-			f.Detail = "kept by the daemon; " + describeLatest(page)
-		case errors.Is(err, errors.ErrUnsupported):
-			f.Detail = plainError(err)
-		default:
-			f.Severity, f.Detail = dlm.SeverityUnknown, "cannot read the daemon's history: "+plainError(err)
-		}
+		return nil
 	case a.journalIsOff():
 		f.Detail = a.namedJournal().source + " is off"
 	default:
 		f.Detail = "none is set; to record holds, " + journalAdvice
 	}
-	return f
+	return []dlm.Finding{f}
 }
 
 // checkWritable opens the journal as a recorder does. It creates a missing file, but no tables.

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"strings"
 	"time"
 
 	"github.com/go-dlm/dlm/dlmurl"
@@ -24,11 +25,7 @@ func (a *app) withHistory(ctx context.Context, fn func(context.Context, history.
 		case j != nil:
 			return a.withJournal(ctx, j, fn)
 		case isDaemon(store):
-			err = a.withDaemonHistory(ctx, store, fn)
-			if errors.Is(err, errors.ErrUnsupported) {
-				return usageError("%v: %s", store, plainError(err))
-			}
-			return storeError(ctx, store, err)
+			return a.withDaemonHistory(ctx, store, fn)
 		case a.journalIsOff():
 			return usageError("%s is off, so there is no journal to read", a.namedJournal().source)
 		}
@@ -77,9 +74,13 @@ func (a *app) withDaemonHistory(ctx context.Context, store *dlmurl.Store, fn fun
 	defer backend.Close()
 	reader, ok := driver.As[history.Reader](backend)
 	if !ok {
-		return errors.ErrUnsupported
+		return exitWith(exitInternal, "the client of %v cannot read the history", store)
 	}
-	return fn(ctx, timedReader{reader, a.connectTimeout})
+	err = fn(ctx, timedReader{reader, a.connectTimeout})
+	if errors.Is(err, errors.ErrUnsupported) {
+		return usageError("%v: %s", store, strings.TrimPrefix(plainError(err), errors.ErrUnsupported.Error()+": "))
+	}
+	return storeError(ctx, store, err)
 }
 
 // timedReader bounds each query.
