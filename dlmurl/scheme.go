@@ -18,6 +18,10 @@ func unknownScheme(scheme, text string) error {
 		return errors.New("https:// does not identify the store; write etcds://, consuls:// or dlms:// instead")
 	case "file", "sqlite3":
 		return errors.New("write sqlite:///PATH, or the plain path")
+	case "k8s", "kube":
+		return errors.New("write kubernetes://NAMESPACE")
+	case "kubernetes":
+		return errors.New("this program was built without kubernetes://; import github.com/go-dlm/dlm/backends/kubelock/kubeurl")
 	case "jdbc":
 		return errors.New("remove jdbc: from the start of the URL")
 	case "redis", "rediss", "postgres", "postgresql", "mysql", "mariadb", "etcd", "etcds", "consul", "consuls", "zk", "zks", "sqlite":

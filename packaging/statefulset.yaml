@@ -1,4 +1,4 @@
-# Three nodes on Kubernetes. Untested: this has not been applied to a cluster.
+# Three nodes on Kubernetes. It passes a server-side dry run, but has not run in a cluster.
 #
 # Set the image to one built from packaging/Dockerfile, and create a Secret "dlm":
 #   server.crt, server.key  for the DNS name dlm-client.NAMESPACE.svc

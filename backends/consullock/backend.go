@@ -12,6 +12,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/batch"
 	"github.com/go-dlm/dlm/internal/backend/events"
+	"github.com/go-dlm/dlm/internal/backend/httpstall"
 	"github.com/go-dlm/dlm/internal/backend/listing"
 	"github.com/go-dlm/dlm/internal/backend/sessionpool"
 	"github.com/go-dlm/dlm/internal/backend/sharedread"
@@ -45,7 +46,7 @@ type Backend struct {
 	lister      *listing.Lister
 
 	slots, renewalSlots chan struct{} // one element for each request in flight
-	stalls              stalls
+	stalls              httpstall.Detector
 
 	mu       sync.Mutex
 	sessions *sessionpool.Pool[sessionData, *entry]

@@ -40,9 +40,9 @@ func (b *Backend) call(ctx context.Context, slots chan struct{}, send func(conte
 	}
 	defer func() { <-slots }()
 	defer pkg.Recover(&err)
-	traced, request := b.stalls.trace(ctx)
+	traced, request := b.stalls.Trace(ctx)
 	if err = send(traced); err != nil && ctx.Err() != nil {
-		request.abandon()
+		request.Abandon()
 	}
 	return b.classify(ctx, err)
 }
@@ -52,10 +52,10 @@ func (b *Backend) block(ctx context.Context, index uint64, send func(*api.QueryO
 	ctx, cancel := context.WithTimeout(ctx, blockingTimeout)
 	defer cancel()
 	defer pkg.Recover(&err)
-	traced, request := b.stalls.trace(ctx)
+	traced, request := b.stalls.Trace(ctx)
 	err = send((&api.QueryOptions{WaitIndex: index, WaitTime: blockingWait}).WithContext(traced))
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		request.abandon()
+		request.Abandon()
 	}
 	return err
 }

@@ -22,7 +22,7 @@ import (
 
 // libraryPrefix matches the parts of an error chain that only name a Go package
 // or an error class.
-var libraryPrefix = regexp.MustCompile(`\b(dlm: (invalid argument: |request not applied: )?|(pg|sqlite)journal: |(redis|pg|mysql|etcd|consul|zk|sqlite)lock: )`)
+var libraryPrefix = regexp.MustCompile(`\b(dlm: (invalid argument: |request not applied: )?|(pg|sqlite)journal: |(redis|pg|mysql|etcd|consul|kube|zk|sqlite)lock: )`)
 
 // ttlAboveLimit matches the Redis backends' refusal of a TTL, which names a Go option.
 var ttlAboveLimit = regexp.MustCompile(`\bttl is (\S+), must be at most \w*Options\.MaxTTL[^,]*, (\S+)`)

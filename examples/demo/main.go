@@ -129,7 +129,7 @@ func (d *demo) show(ctx context.Context) (err error) {
 // demo does not use.
 func (d *demo) build(ctx context.Context) error {
 	cmd := procs.Command(ctx, "go", "build", "-buildvcs=false", "-ldflags=-s -w",
-		"-tags=no_consul,no_etcd,no_mysql,no_postgres,no_redis,no_remote,no_serve,no_zk",
+		"-tags=no_consul,no_etcd,no_kubernetes,no_mysql,no_postgres,no_redis,no_remote,no_serve,no_zk",
 		"-o", d.programs+string(filepath.Separator),
 		"github.com/go-dlm/dlm/cmd/dlm", "github.com/go-dlm/dlm/examples/flashsale")
 	if err := cmd.Run(); err != nil {

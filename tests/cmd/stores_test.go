@@ -15,6 +15,7 @@ import (
 
 	_ "github.com/go-dlm/dlm/backends/consullock"
 	_ "github.com/go-dlm/dlm/backends/etcdlock"
+	_ "github.com/go-dlm/dlm/backends/kubelock/kubeurl"
 	_ "github.com/go-dlm/dlm/backends/mysqllock"
 	_ "github.com/go-dlm/dlm/backends/pglock"
 	_ "github.com/go-dlm/dlm/backends/redislock"

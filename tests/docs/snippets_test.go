@@ -17,7 +17,7 @@ import (
 
 // implicitImports are the packages that a snippet may use without importing them.
 var implicitImports = []string{
-	"context", "crypto/tls", "database/sql", "errors", "fmt", "log", "log/slog", "os", "testing", "time",
+	"context", "crypto/tls", "database/sql", "errors", "fmt", "log", "log/slog", "net/http", "os", "testing", "time",
 	"./...",
 	"github.com/go-redsync/redsync/v4",
 	"github.com/hashicorp/consul/api",

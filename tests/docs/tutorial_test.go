@@ -33,7 +33,7 @@ func TestTutorial(t *testing.T) {
 	// Build outside the checkout, and link only the store that the tutorial uses.
 	bin := filepath.Join(t.TempDir(), "bin")
 	script := strings.NewReplacer(
-		"-o bin/", "-tags=no_consul,no_etcd,no_mysql,no_postgres,no_redis,no_remote,no_serve,no_zk -o '"+bin+"/'",
+		"-o bin/", "-tags=no_consul,no_etcd,no_kubernetes,no_mysql,no_postgres,no_redis,no_remote,no_serve,no_zk -o '"+bin+"/'",
 		"$PWD/bin", bin,
 	).Replace(tutorialScript(t))
 	cmd := exec.CommandContext(t.Context(), "sh", "-ec", script)

@@ -21,6 +21,8 @@ import (
 	_ "github.com/go-dlm/dlm/api/openapi"
 	_ "github.com/go-dlm/dlm/backends/consullock"
 	_ "github.com/go-dlm/dlm/backends/etcdlock"
+	_ "github.com/go-dlm/dlm/backends/kubelock"
+	_ "github.com/go-dlm/dlm/backends/kubelock/kubeurl"
 	_ "github.com/go-dlm/dlm/backends/mysqllock"
 	_ "github.com/go-dlm/dlm/backends/pglock"
 	_ "github.com/go-dlm/dlm/backends/raftlock"

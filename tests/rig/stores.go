@@ -55,6 +55,10 @@ var Stores = []StoreKind{
 		s := servers.StartConsul(tb, nil)
 		return Store{"consul://" + s.Addr(), s.Kill}
 	}},
+	{"kubernetes", func(tb testing.TB) Store {
+		s := servers.StartKubernetes(tb)
+		return Store{s.NewNamespace(tb).NewUser("app", servers.KubeVerbs...).StoreURL(s.Addr()), s.Kill}
+	}},
 }
 
 // StartStores starts all stores, one at a time, and returns their URLs by name. It leaves

@@ -11,7 +11,7 @@
 // primary with replicas and three sentinels, [StartCluster] a Redis Cluster.
 // [StartZooKeeper] starts a ZooKeeper server or an ensemble, [StartPostgres] a
 // PostgreSQL server, [StartMySQL] and [StartMariaDB] a MySQL or MariaDB server,
-// [StartNginx] a reverse proxy.
+// [StartKubernetes] a Kubernetes API server, [StartNginx] a reverse proxy.
 // [StartProxy] puts a [Proxy] in front of any TCP server. A [Disk] delays the
 // syncs of any process.
 //

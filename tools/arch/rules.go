@@ -21,6 +21,7 @@ var storeClients = []struct {
 	{"github.com/go-sql-driver/mysql", []string{"backends/mysqllock"}},
 	{"github.com/go-zookeeper/zk", []string{"backends/zklock"}},
 	{"github.com/hashicorp/consul", []string{"backends/consullock"}},
+	{"k8s.io", []string{"backends/kubelock/kubeurl"}},
 	{"modernc.org/sqlite", []string{"backends/sqlitelock", "history/sqlitejournal"}},
 	{"github.com/hashicorp/raft", []string{"backends/raftlock", "internal/daemon"}},
 }

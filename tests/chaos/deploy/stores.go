@@ -105,6 +105,13 @@ func Stores() []Store {
 			// A restarted server responds with "ACL not found" until it has applied its log.
 			Refusing: []string{"follower-kill", "leader-kill", "leader-term", "crash", "one-down"},
 		},
+		{
+			Name: "kubernetes", Features: secured | Gateways, Expiry: 23 * s, Failover: 10 * s, Start: startKubernetes,
+			// A step of one API server's clock in either direction exceeds the allowed skew.
+			Unsafe: append([]string{"clock-back"}, forward...),
+			// A restarted API server refuses requests until it has loaded the accounts and Roles.
+			Refusing: []string{"gateway-term"},
+		},
 		raft,
 		raftClients,
 		{Name: "postgres", Features: primary | tables | CommitWaits, Expiry: 21 * s, Unsafe: forward, Start: postgresWith("table", "dlm.keys")},

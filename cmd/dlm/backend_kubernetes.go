@@ -1,0 +1,20 @@
+//go:build !no_kubernetes
+
+package main
+
+import (
+	"errors"
+
+	"k8s.io/klog/v2"
+
+	"github.com/go-dlm/dlm/backends/kubelock"
+	_ "github.com/go-dlm/dlm/backends/kubelock/kubeurl"
+)
+
+func init() {
+	klog.SetLogger(klog.Logger{}) // discards client-go's log; the next request reports the same failure
+	storeFaults = append(storeFaults, func(err error) bool { return errors.As(err, new(*kubelock.ServerError)) })
+	urlHelp["kubernetes"] = `  kubernetes://[NAMESPACE]                              as kubectl, or in a pod
+      Parameters: context, kubeconfig, service_account_dir, prefix,
+      liveness_window, clock_skew, server_clock. Environment: KUBECONFIG.`
+}
