@@ -3,6 +3,7 @@ package cas
 import (
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
@@ -31,6 +32,8 @@ type Backend struct {
 	sweeps *task.Group // may go on during Close
 	hub    events.Hub
 	tokens tokenSource
+	// roundTrip is the duration of the last read of a key.
+	roundTrip atomic.Int64
 
 	mu       sync.Mutex
 	keys     map[string]*key

@@ -18,6 +18,10 @@ const (
 	// writesBeforePause is how many writes may pass an overdue renewal before waiters pause.
 	writesBeforePause = 8
 	longestPause      = time.Second
+	// A store is slow if a read takes slowRoundTrip, and a sixth of a planned pause. A waiter
+	// then gives way to a renewal for up to slowPauseRoundTrips.
+	slowRoundTrip       = 100 * time.Millisecond
+	slowPauseRoundTrips = 12
 )
 
 // paddedLife is how long a ticket at the front is stored for. What exceeds its life lets
@@ -117,7 +121,24 @@ func (s *step) pause() (d time.Duration) {
 			d = max(d, e.deadline-e.PauseUntil-s.now)
 		}
 	}
+	if s.yields && len(s.from.Grants) == 1 {
+		d = max(d, s.slowPause(&s.from.Grants[0]))
+	}
 	return d
+}
+
+// slowPause is the pause on an overloaded store, where a planned one would end before the
+// waiters have read of it. Each then gives way by itself, from the time that the renewal is due.
+func (s *step) slowPause(e *entry) time.Duration {
+	roundTrip := time.Duration(s.b.roundTrip.Load())
+	if e.Unconfirmed || e.Client == s.b.id || roundTrip < max(e.pauseLength()/6, slowRoundTrip) {
+		return 0
+	}
+	overdue := e.TTL/10*7 - (e.deadline - e.Late - s.now)
+	if overdue < -roundTrip {
+		return 0
+	}
+	return min(min(e.TTL/10*7, slowPauseRoundTrips*roundTrip)-overdue, e.pauseLength())
 }
 
 // admit refuses a new owner that would overfill the record, which could then not be renewed.

@@ -181,6 +181,59 @@ func TestPollAfterResizeWritesNothing(t *testing.T) {
 	})
 }
 
+// overloaded is a connection to a store that all clients wait for in one line, both for
+// their requests and for the responses.
+type overloaded struct {
+	*conn
+	line chan struct{}
+}
+
+func (o overloaded) wait() {
+	o.line <- struct{}{}
+	time.Sleep(30 * time.Millisecond)
+	<-o.line
+}
+
+func (o overloaded) Get(ctx context.Context, key string) (cas.Record, error) {
+	o.wait()
+	defer o.wait()
+	return o.conn.Get(ctx, key)
+}
+
+func (o overloaded) Put(ctx context.Context, version string, w cas.Write) (cas.Record, error) {
+	o.wait()
+	defer o.wait()
+	return o.conn.Put(ctx, version, w)
+}
+
+// The waiters make a request take about as long as a planned pause.
+func TestHolderOutlastsWaitersOnOverloadedStore(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := overloaded{&conn{server: newServer()}, make(chan struct{}, 1)}
+		client := func() *dlm.Manager { return manage(t, open(t, store, cas.Options{PollInterval: time.Second})) }
+		lock, err := client().TryLock(t.Context(), "k", 10*time.Second)
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		var waiters sync.WaitGroup
+		for range 22 {
+			m := client()
+			waiters.Go(func() {
+				for ctx.Err() == nil && lock.Err() == nil {
+					_, _ = m.AcquireLock(ctx, "k", 10*time.Second) // it may time out
+				}
+			})
+		}
+		waiters.Wait()
+		if err := lock.Err(); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
 func TestCrowdIsServedInOrderAndWritesLittle(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {

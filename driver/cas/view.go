@@ -23,6 +23,7 @@ func (b *Backend) read(ctx context.Context, key string, previous *view) (*view, 
 		return nil, err
 	}
 	rec.Key = key
+	b.roundTrip.Store(int64(b.now() - asked))
 	return b.newView(rec, asked, previous)
 }
 
