@@ -17,6 +17,7 @@ etcd-old) dir=tests/etcdlock test=TestConformanceOld ;;
 etcd-three) dir=tests/etcdlock test=TestConformanceThree ;;
 consul) dir=tests/consullock test=TestConformanceSingle ;;
 consul-three) dir=tests/consullock test=TestConformanceThree ;;
+kubernetes) dir=tests/kubelock test=TestKubernetes ;;
 pg) dir=tests/pglock test=TestConformancePg ;;
 pg-bouncer) dir=tests/pglock test=TestConformancePgBouncer ;;
 pg-sql) dir=tests/pglock test=TestConformancePgSQL ;;

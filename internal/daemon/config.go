@@ -72,7 +72,7 @@ func NewConfig() *Config {
 	f.StringVar(&c.file, "config", "", "YAML `file` with settings")
 	f.BoolVar(&c.configRelative, "config-relative-paths", false, "paths in the --config file start at its directory")
 	f.StringVar(&c.listen, "listen", DefaultAddr, "`address` of the API")
-	f.StringVar(&c.storeURL, "store", "", "serve this Redis, PostgreSQL, MySQL or SQLite `URL` instead of Raft")
+	f.StringVar(&c.storeURL, "store", "", "serve this Redis, PostgreSQL, MySQL, Kubernetes or SQLite `URL` instead of Raft")
 	c.defineRaftFlags(c.raftFlags)
 	f.AddFlagSet(c.raftFlags)
 	f.StringVar(&c.journalURL, "journal", "", "`URL` of the lock history, or off (default a file in the data directory)")

@@ -101,7 +101,7 @@ func (c *Config) loadStore(env dlmurl.Env) (errs []error) {
 		return append(errs, fmt.Errorf("store: %w", err))
 	}
 	if reason := unservable(c.store.Name, strings.ToLower(c.storeURL)); reason != nil {
-		errs = append(errs, fmt.Errorf("store: cannot serve %v: %w; use Redis, PostgreSQL tables, MySQL or SQLite", c.store, reason))
+		errs = append(errs, fmt.Errorf("store: cannot serve %v: %w; use Redis, PostgreSQL tables, MySQL, Kubernetes or SQLite", c.store, reason))
 	}
 	if c.store.File != "" && exists(filepath.Dir(c.store.File)) { // or it is created
 		errs = append(errs, c.checkOutput("store", c.store.File, false))
