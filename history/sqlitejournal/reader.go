@@ -33,7 +33,8 @@ func (r *reader) read(ctx context.Context, f func(*sqljournal.Journal) error) er
 	path, err := filepath.EvalSymlinks(r.path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%w: %s does not exist", history.ErrNoJournal, r.path)
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	for ctx.Err() == nil {
