@@ -142,11 +142,11 @@ export type Result<T> = { body: T; error?: never; status?: never } | { body?: ne
 
 /** The parts of a page that come from the journal. Each is missing until it has loaded. */
 export interface Journal {
-  holds?: JournalResponse<HistoryView>;
+  holds?: JournalResponse<HistoryView> | undefined;
   /** The holds at the time that the user has jumped to. */
-  instant?: JournalResponse<HistoryView>;
-  losses?: JournalResponse<LossesView>;
-  charts?: JournalResponse<ChartsView>;
+  instant?: JournalResponse<HistoryView> | undefined;
+  losses?: JournalResponse<LossesView> | undefined;
+  charts?: JournalResponse<ChartsView> | undefined;
 }
 
 export interface PageState<T> {

@@ -40,6 +40,7 @@ func TestBrowser(t *testing.T) {
 	run("HistoryPage", historyPage)
 	run("OneSourceFails", oneSourceFails)
 	run("LongAndHostileText", longAndHostileText)
+	run("AfterAnIncident", afterAnIncident)
 }
 
 func waiterAndForcedRelease(b browser) {

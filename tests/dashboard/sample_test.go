@@ -2,6 +2,8 @@ package dashboard_test
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/base32"
 	"errors"
 	"fmt"
 	"net/http"
@@ -69,7 +71,10 @@ func (s *sampleSite) ago(minutes float64) time.Time {
 	return s.now.Add(-time.Duration(minutes * float64(time.Minute)))
 }
 
-func ownerOf(label string) string { return label + "/K5TQ2ZJ7XW3MBD6RHYC4NPLVGE" }
+func ownerOf(label string) string {
+	sum := sha256.Sum256([]byte(label))
+	return label + "/" + base32.StdEncoding.EncodeToString(sum[:])[:26]
+}
 
 // addHold takes times in minutes before now. An end of 0 means that the key is held.
 func (s *sampleSite) addHold(key, label string, start, end float64, h history.Hold) {
@@ -100,7 +105,7 @@ func (s *sampleSite) addKey(key string, limit int, minutes float64, labels ...st
 }
 
 func newSampleSite() *sampleSite {
-	s := &sampleSite{now: time.Now().Truncate(time.Second)}
+	s := &sampleSite{now: time.Now()}
 	s.addKey(invoiceKey, 1, 9.3, "billing-2:4107", "billing-1:3922", "billing-3:518")
 	s.addKey("video/transcode", 3, 4.6, "media-1:311", "media-2:874", "media-3:402", "media-4:96")
 	s.addKey("leader/scheduler", 1, 1583, "scheduler-1:812")

@@ -16,6 +16,7 @@ import { empty } from "./widgets.js";
 const liveMs = 1000;
 const journalMs = 5000;
 const typingMs = 250;
+const outdatedMs = 1000;
 /** @type {Record<string, Page<unknown>>} */
 const pages = { locks: locksPage, key: keyPage, history: historyPage, doctor: doctorPage, cluster: clusterPage };
 const tokenInput = byId("token", HTMLInputElement);
@@ -24,6 +25,8 @@ let polling = new AbortController();
 let paused = false;
 /** @type {Omit<PageState<unknown>, "params">} */
 let shown = { live: undefined, stale: false, journal: {} };
+/** The request that each part of shown.journal came from. @type {Map<keyof Journal, string | false>} */
+const sources = new Map();
 let scrollToTimeline = false;
 
 function route() {
@@ -74,11 +77,19 @@ function startPolls(signal) {
 
   for (const [name, path] of Object.entries(page.journal?.(params) ?? {})) {
     const part = /** @type {keyof Journal} */ (name);
+    // The result of an earlier filter stays briefly, so that typing does not flicker.
+    const outdated = setTimeout(() => {
+      if (signal.aborted || !shown.journal[part] || sources.get(part) === path) return;
+      shown.journal[part] = undefined;
+      draw();
+    }, outdatedMs);
     /** @param {Result<JournalResponse<never>>} result */
     const receive = ({ body, error, status }) => {
       // The live poll reports missing credentials and a lost connection.
       if (status === 401 || status === 403 || (status === 0 && shown.journal[part])) return;
+      clearTimeout(outdated);
       shown.journal[part] = body ?? { enabled: true, error, data: null };
+      sources.set(part, path);
       draw();
     };
     if (path) void poll(path, { signal, intervalMs: journalMs, once: paused, whileHidden: false }, receive);

@@ -6,7 +6,7 @@ import { timelineChart } from "./charts.js";
 import { h } from "./dom.js";
 import { count, date, duration, toInput, visible, withQuery, zone } from "./format.js";
 import { describeGap, fromJournal, holderName, holdsTable, incomplete, noJournal, olderLinks, outcomeName } from "./holds.js";
-import { badge, bar, code, heading, lease, link, liveSection, name, none, note, nowrap, owner, table, time } from "./widgets.js";
+import { badge, bar, code, detail, heading, lease, link, liveSection, name, none, note, nowrap, owner, table, time } from "./widgets.js";
 
 /** @param {unknown[]} shown @param {number} total */
 const omitted = (shown, total) => total > shown.length && note(`Showing the first ${shown.length} of ${count(total)}.`);
@@ -47,7 +47,7 @@ function sampledTimeline({ holders, history, sampledAt, sampledSince }) {
   const span = Math.max(sampledAt - start, 1);
   const rows = grants.map((grant) => [
     owner(grant.owner), code(grant.token), time(grantedAt(grant)),
-    grant.goneBy ? [time(grant.lastSeen), " to ", time(grant.goneBy)] : badge("holding", "ok"),
+    grant.goneBy ? [time(grant.goneBy), detail(`or up to ${duration(grant.goneBy - grant.lastSeen)} earlier`)] : badge("holding", "ok"),
     bar((grantedAt(grant) - start) / span, grant.held / span, grant.goneBy ? "wide" : "wide ok"),
   ]);
   return [

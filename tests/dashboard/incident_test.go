@@ -1,0 +1,58 @@
+package dashboard_test
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/tests/servers"
+)
+
+// afterAnIncident ends four holds while no page is open, and then replaces the leader.
+func afterAnIncident(b browser) {
+	nodes := servers.StartDLMCluster(b, 3, servers.DLMConfig{Program: dlmPath, Args: []string{servers.DLMSlowCommits}})
+	store := "dlm://" + strings.Join(servers.DLMAddrs(nodes), ",") + "?timeout=30s"
+	start := func(args ...string) *process {
+		return b.start(dlmPath, append([]string{"--backend", store, "--connect-timeout=30s"}, args...)...)
+	}
+	backend := b.backend(store)
+
+	killed := start("run", "--label=worker-4", "--ttl=4s", "job/killed", "--", "sh", "-c", "echo started; exec sleep 300")
+	killed.log.Await(b, "started")
+	b.Must(killed.Process.Kill())
+	b.Granted(backend, driver.Request{Key: "job/expired", Owner: "worker-2", TTL: 2 * time.Second, Limit: 1})
+	b.wantExit(start("run", "--label=worker-1", "job/released", "--", "sh", "-c", "exit 3"), 3)
+	forced := b.Acquire(b.manager(store, "worker-3"), "job/forced", time.Hour)
+	b.wantExit(start("release", "--force", "job/forced", fmt.Sprint("--token=", forced.Token)), 0)
+	inspector, _ := driver.As[driver.Inspector](backend)
+	b.Until("the leases have expired", func() bool {
+		keys, err := inspector.List(b.Ctx(), "", "", 0)
+		return err == nil && len(keys) == 0
+	})
+
+	old := nodes[servers.DLMLeader(b, nodes)]
+	old.Kill()
+	leader := nodes[servers.DLMLeader(b, nodes)]
+	old.Restart()
+
+	rows := map[string][]string{
+		"job/released": {"worker-1", "released", "exit 3"},
+		"job/expired":  {"worker-2", "expired"},
+		"job/forced":   {"worker-3", "forced", "by 127.0.0.1", fmt.Sprint("token ", forced.Token)},
+		"job/killed":   {"worker-4", "expired"},
+	}
+	b.open("http://" + leader.Addr() + "/ui/#history")
+	for key, texts := range rows {
+		b.awaitRow("#history-table", key, texts[0])
+	}
+	b.awaitRows("#losses-table", 3)
+	b.checkLayout("incident")
+	for _, node := range []*servers.DLM{leader, old} {
+		for key, texts := range rows {
+			b.open("http://" + node.Addr() + "/ui/#key?key=" + key)
+			b.awaitRow("#timeline-table", texts...)
+			b.awaitRows("#timeline-table", 1)
+		}
+	}
+}
