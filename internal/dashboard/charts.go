@@ -50,6 +50,9 @@ func selectCharted(q *history.Query) { q.After, q.Limit = "", history.MaxLimit }
 func newChartsView(r journalResult) chartsView {
 	var waits, holds []time.Duration
 	for _, h := range r.Holds {
+		if h.StartUnknown {
+			continue
+		}
 		waits = append(waits, max(h.Waited, 0))
 		if h.Outcome != history.Held && h.Outcome != history.Unknown && !h.Presumed {
 			holds = append(holds, max(h.End.Sub(h.Start), 0)) // a clock may have been set back

@@ -21,20 +21,22 @@ type historyView struct {
 }
 
 type holdView struct {
-	Key        string          `json:"key"`
-	Token      int64           `json:"token,string"`
-	Owner      string          `json:"owner"`
-	Label      string          `json:"label"`
-	Client     string          `json:"client"`
-	Mode       string          `json:"mode"`
-	Waited     int64           `json:"waited"`
-	Start      int64           `json:"start"`
-	End        int64           `json:"end"` // 0 while it is held
-	Outcome    history.Outcome `json:"outcome"`
-	Presumed   bool            `json:"presumed"`
-	Reason     string          `json:"reason"`
-	ForcedBy   string          `json:"forcedBy"`
-	ExitStatus *int            `json:"exitStatus"`
+	Key          string          `json:"key"`
+	Token        int64           `json:"token,string"`
+	Owner        string          `json:"owner"`
+	Label        string          `json:"label"`
+	Client       string          `json:"client"`
+	Mode         string          `json:"mode"`
+	Waited       int64           `json:"waited"`
+	Start        int64           `json:"start"`
+	StartUnknown bool            `json:"startUnknown"`
+	End          int64           `json:"end"` // 0 while it is held
+	Outcome      history.Outcome `json:"outcome"`
+	Planned      bool            `json:"planned"` // an expiry that is no loss
+	Presumed     bool            `json:"presumed"`
+	Reason       string          `json:"reason"`
+	ForcedBy     string          `json:"forcedBy"`
+	ExitStatus   *int            `json:"exitStatus"`
 }
 
 // gapView combines the gaps of one kind that end between the same two holds.
@@ -56,8 +58,9 @@ func newHistoryView(r journalResult) historyView {
 func newHoldView(h history.Hold) holdView {
 	return holdView{
 		Key: h.Key, Token: h.Token, Owner: h.Owner, Label: h.Label, Client: h.Client, Mode: modeName(h.Mode, h.Permits),
-		Waited: h.Waited.Milliseconds(), Start: unixMilli(h.Start), End: unixMilli(h.End),
-		Outcome: h.Outcome, Presumed: h.Presumed, Reason: h.Reason, ForcedBy: h.ForcedBy, ExitStatus: h.ExitStatus,
+		Waited: h.Waited.Milliseconds(), Start: unixMilli(h.Start), StartUnknown: h.StartUnknown, End: unixMilli(h.End),
+		Outcome: h.Outcome, Planned: h.Outcome.Abnormal() && !h.Abnormal(),
+		Presumed: h.Presumed, Reason: h.Reason, ForcedBy: h.ForcedBy, ExitStatus: h.ExitStatus,
 	}
 }
 

@@ -204,6 +204,7 @@ func TestCharts(t *testing.T) {
 		now := time.Now()
 		f.journal.page.Holds = []history.Hold{
 			{Outcome: history.Held, Start: now},
+			{Outcome: history.Forced, Start: now, End: now, StartUnknown: true},
 			{Outcome: history.Unknown, Start: now, End: now},
 			{Outcome: history.Expired, Start: now, End: now, Presumed: true, Waited: 10*time.Millisecond - 1},
 			{Outcome: history.Released, Start: now, End: now.Add(-time.Second), Waited: 10 * time.Millisecond},

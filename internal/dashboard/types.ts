@@ -84,6 +84,7 @@ export interface HoldView {
   startUnknown: boolean;
   end: number;
   outcome: string;
+  planned: boolean;
   presumed: boolean;
   reason: string;
   forcedBy: string;

@@ -40,7 +40,6 @@ func TestBrowser(t *testing.T) {
 	run("HistoryPage", historyPage)
 	run("OneSourceFails", oneSourceFails)
 	run("LongAndHostileText", longAndHostileText)
-	run("AfterAnIncident", afterAnIncident)
 }
 
 func waiterAndForcedRelease(b browser) {

@@ -92,8 +92,8 @@ func historyPage(b browser) {
 	b.open(s.url + "#history")
 	b.awaitRows("#history-table", 50)
 	b.awaitRows("#losses-table", 3)
-	b.await("#wait-chart", "82 holds")
-	b.await("#hold-chart", "74 holds")
+	b.await("#wait-chart", "83 holds")
+	b.await("#hold-chart", "75 holds")
 	b.await("#view", "counted instead of listed are missing")
 	b.want("document.querySelector('#hold-chart [role=img]').ariaLabel.includes('10m to 1h: 2 holds')", "true")
 	b.checkLayout("history")
@@ -115,6 +115,8 @@ func historyPage(b browser) {
 
 	b.open(s.url + "#history?search=catalog")
 	b.awaitRow("#history-table", "end not recorded", "or later", "≥ 1m")
+	b.awaitRow("#history-table", "catalog/export", "planned expiry")
+	b.awaitRow("#history-table", "catalog/import", "not recorded", "forced")
 	b.open(s.url + "#history?since=yesterday")
 	b.await("#view", `"yesterday" is not a time`)
 

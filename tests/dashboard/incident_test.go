@@ -3,39 +3,43 @@ package dashboard_test
 import (
 	"fmt"
 	"strings"
+	"testing"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
-// afterAnIncident ends four holds while no page is open, and then replaces the leader.
-func afterAnIncident(b browser) {
-	nodes := servers.StartDLMCluster(b, 3, servers.DLMConfig{Program: dlmPath, Args: []string{servers.DLMSlowCommits}})
+// Four holds end while no page is open, and then the leader is replaced. The test mostly
+// waits, so it has its own browser and runs beside the others.
+func TestAfterAnIncident(t *testing.T) {
+	f := newFixture(t)
+	nodes := servers.StartDLMCluster(f, 3, servers.DLMConfig{Program: dlmPath, Args: []string{servers.DLMSlowCommits}})
 	store := "dlm://" + strings.Join(servers.DLMAddrs(nodes), ",") + "?timeout=30s"
 	start := func(args ...string) *process {
-		return b.start(dlmPath, append([]string{"--backend", store, "--connect-timeout=30s"}, args...)...)
+		return f.start(dlmPath, append([]string{"--backend", store, "--connect-timeout=30s"}, args...)...)
 	}
-	backend := b.backend(store)
+	backend := f.backend(store)
 
 	killed := start("run", "--label=worker-4", "--ttl=4s", "job/killed", "--", "sh", "-c", "echo started; exec sleep 300")
-	killed.log.Await(b, "started")
-	b.Must(killed.Process.Kill())
-	b.Granted(backend, driver.Request{Key: "job/expired", Owner: "worker-2", TTL: 2 * time.Second, Limit: 1})
-	b.wantExit(start("run", "--label=worker-1", "job/released", "--", "sh", "-c", "exit 3"), 3)
-	forced := b.Acquire(b.manager(store, "worker-3"), "job/forced", time.Hour)
-	b.wantExit(start("release", "--force", "job/forced", fmt.Sprint("--token=", forced.Token)), 0)
+	killed.log.Await(f, "started")
+	f.Must(killed.Process.Kill())
+	f.Granted(backend, driver.Request{Key: "job/expired", Owner: "worker-2", TTL: 2 * time.Second, Limit: 1})
+	f.wantExit(start("run", "--label=worker-1", "job/released", "--", "sh", "-c", "exit 3"), 3)
+	forced := f.Acquire(f.manager(store, "worker-3"), "job/forced", time.Hour)
+	f.wantExit(start("release", "--force", "job/forced", fmt.Sprint("--token=", forced.Token)), 0)
 	inspector, _ := driver.As[driver.Inspector](backend)
-	b.Until("the leases have expired", func() bool {
-		keys, err := inspector.List(b.Ctx(), "", "", 0)
+	f.Until("the leases have expired", func() bool {
+		keys, err := inspector.List(f.Ctx(), "", "", 0)
 		return err == nil && len(keys) == 0
 	})
 
-	old := nodes[servers.DLMLeader(b, nodes)]
+	old := nodes[servers.DLMLeader(f, nodes)]
 	old.Kill()
-	leader := nodes[servers.DLMLeader(b, nodes)]
+	leader := nodes[servers.DLMLeader(f, nodes)]
 	old.Restart()
 
+	b := f.browser()
 	rows := map[string][]string{
 		"job/released": {"worker-1", "released", "exit 3"},
 		"job/expired":  {"worker-2", "expired"},
@@ -55,4 +59,5 @@ func afterAnIncident(b browser) {
 			b.awaitRows("#timeline-table", 1)
 		}
 	}
+	b.checkConsole()
 }

@@ -54,7 +54,7 @@ func (s *sampleSite) History(_ context.Context, q history.Query) (history.Page, 
 		return !q.Until.IsZero() && from.After(q.Until) || !to.IsZero() && to.Before(q.Since)
 	}
 	holds := slices.DeleteFunc(slices.Clone(s.holds), func(h history.Hold) bool {
-		return q.Key != "" && h.Key != q.Key || q.Lost && !h.Outcome.Abnormal() || outside(h.Start, h.End) ||
+		return q.Key != "" && h.Key != q.Key || q.Lost && !h.Abnormal() || outside(h.Start, h.End) ||
 			!strings.Contains(strings.ToLower(h.Key+" "+h.Owner), strings.ToLower(q.Search))
 	})
 	skip, _ := strconv.Atoi(q.After) // 0 on the first page
@@ -116,6 +116,8 @@ func newSampleSite() *sampleSite {
 	s.addHold(invoiceKey, "billing-1:3544", 104.2, 97.9, history.Hold{Outcome: history.Released, ExitStatus: new(1), Waited: 2 * time.Millisecond})
 	s.addHold("backup/postgres", "db-1:2290", 310.5, 262.2, history.Hold{Outcome: history.Lost, Reason: "session ended"})
 	s.addHold("catalog/index", "api-1:771", 400, 399, history.Hold{Outcome: history.Unknown})
+	s.addHold("catalog/export", "cron-1:640", 420, 415, history.Hold{Outcome: history.Expired, Planned: true})
+	s.addHold("catalog/import", "api-2:761", 2000, 2000, history.Hold{Outcome: history.Forced, StartUnknown: true})
 	for i := range 70 {
 		start, held := 12+7.3*float64(i), float64(1+i*i%37*(1+i%5*i))/2000
 		s.addHold("mail/digest", fmt.Sprintf("mail-%d:%d", 1+i%2, 1502+i), start, start-held,

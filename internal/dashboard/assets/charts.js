@@ -37,7 +37,7 @@ export function charts({ waits, holds, from, to, more, counted }) {
   return [
     h("div", { class: "charts" }, histogram("wait-chart", "Wait times", waits), histogram("hold-chart", "Hold times", holds)),
     note(`The charts cover ${more ? "only the latest" : "the"} ${plural(waits.count, "listed hold")} matching the filters, granted from `,
-      time(from), " to ", time(to), ". Hold times need a recorded end. Short holds that were counted instead of listed are missing",
+      time(from), " to ", time(to), ". Hold times need a recorded start and end. Short holds that were counted instead of listed are missing",
       counted ? ", and this period has some." : "."),
   ];
 }

@@ -37,7 +37,7 @@ export function fromJournal(response, view) {
 }
 
 /** @param {HoldView} hold */
-export const tone = (hold) => tones[hold.outcome] ?? "";
+export const tone = (hold) => (hold.planned ? "" : (tones[hold.outcome] ?? ""));
 
 /** @param {HoldView} hold */
 export function holderName(hold) {
@@ -46,7 +46,11 @@ export function holderName(hold) {
 }
 
 /** @param {HoldView} hold */
-export const outcomeName = ({ outcome, presumed }) => (outcome === "unknown" ? "end not recorded" : presumed ? `presumed ${outcome}` : outcome);
+export function outcomeName({ outcome, planned, presumed }) {
+  if (outcome === "unknown") return "end not recorded";
+  if (planned) return "planned expiry";
+  return presumed ? `presumed ${outcome}` : outcome;
+}
 
 /** Returns how long a hold is known or presumed to have lasted. @param {HoldView} hold @param {number} now */
 export const endOf = (hold, now) => Math.max(hold.end || now, hold.start);
