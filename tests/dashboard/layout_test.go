@@ -9,6 +9,8 @@ import (
 
 var screenshots = flag.String("screenshots", "", "`directory` for screenshots")
 
+const maxScreenshotHeight = 1100
+
 // overflowing lists the elements that reach beyond the screen, or scroll sideways.
 const overflowing = `[...document.querySelectorAll("html, body *:not(thead, thead *)")].filter((e) => e.checkVisibility() &&
 	(e.getBoundingClientRect().right > %d + 0.5 || getComputedStyle(e).overflowX === "auto" && e.scrollWidth > e.clientWidth))
@@ -36,7 +38,7 @@ func (b browser) resize(s screen) {
 }
 
 // checkLayout checks on each screen that nothing scrolls sideways, and that the elements
-// are visible. With -screenshots, it saves the whole page.
+// are visible. With -screenshots, it also saves the page.
 func (b browser) checkLayout(name string, selectors ...string) {
 	b.Helper()
 	for _, s := range []screen{phone, laptop, desktop} {
@@ -60,7 +62,7 @@ func (b browser) screenshot(name string, s screen) {
 	_, err := fmt.Sscan(b.eval("document.querySelector('dialog[open]') ? innerHeight : document.body.scrollHeight"), &height)
 	b.Must(err)
 	shot := command[struct{ Data []byte }](b, "/goog/cdp/execute", object{"cmd": "Page.captureScreenshot", "params": object{
-		"captureBeyondViewport": true, "clip": object{"x": 0, "y": 0, "width": s.width, "height": min(height, 2400), "scale": 1},
+		"captureBeyondViewport": true, "clip": object{"x": 0, "y": 0, "width": s.width, "height": min(height, maxScreenshotHeight), "scale": 1},
 	}})
 	b.Must(os.WriteFile(filepath.Join(*screenshots, name+".png"), shot.Data, 0o600))
 }
