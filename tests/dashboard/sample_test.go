@@ -21,7 +21,8 @@ import (
 )
 
 // sampleSite is a dashboard over a fixed store and journal, with states that are slow
-// to reach on real ones. The screenshots in docs/ show it.
+// to reach on real ones. The screenshots in docs/ show it: run TestBrowser with
+// -screenshots, and copy the desktop versions of locks, key and history-dark.
 type sampleSite struct {
 	driver.Backend // unused
 	url            string
