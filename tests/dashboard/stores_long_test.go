@@ -3,6 +3,7 @@
 package dashboard_test
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/go-dlm/dlm/tests/servers"
@@ -18,6 +19,9 @@ func TestOtherStores(t *testing.T) {
 		b.click("#holders-table button")
 		b.click("#confirm-release")
 		b.await("#view", "Nobody holds this key")
+		if strings.HasPrefix(store, "sqlite") {
+			b.awaitRow("#timeline-table", "worker", "forced", "dashboard")
+		}
 	}
 
 	nodes := servers.StartDLMCluster(t, 3, servers.DLMConfig{Program: dlmPath})
