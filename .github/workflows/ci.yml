@@ -33,4 +33,8 @@ jobs:
           node-version: 20
       - name: Install venv, for the Python tools, and an npm that installs a repository's subdirectory
         run: apt-get -qq update && apt-get -qq install -y python3-venv && npm install --global npm@11
+      - name: Install micromamba, for MySQL and the Kubernetes API server
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       - run: .ci/run
