@@ -42,13 +42,15 @@ func (s *store) matchKey(key string) string {
 	return "prefix = " + literal(s.opts.Prefix) + " AND lock_key = " + literal(key)
 }
 
-// recordColumns has times as numbers, which no time zone or driver setting changes.
-const recordColumns = "lock_key, version, data, TIMESTAMPDIFF(MICROSECOND, '1970-01-01', written), " +
-	"TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))"
+// Times are read as numbers, which no time zone or driver setting changes.
+const (
+	writtenMicros = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', written)"
+	nowMicros     = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))"
+)
 
-func parseRecord(row []string) cas.Record {
-	return cas.Record{Key: row[0], Version: row[1], Data: []byte(row[2]), Written: parseMicros(row[3]), Now: parseMicros(row[4])}
-}
+// toPrimary ends a read, so that proxies send it to the primary. It locks no row of a
+// subquery: a holder's renewal must not queue behind the polls of its waiters.
+const toPrimary = " FOR UPDATE"
 
 // parseMicros returns the zero time for NULL.
 func parseMicros(text string) time.Time {
@@ -59,12 +61,12 @@ func parseMicros(text string) time.Time {
 	return time.UnixMicro(micros)
 }
 
-// Get is a locking read. That sees the latest commit at every isolation level, and
-// proxies send it to the primary. The join yields the time even if there is no row.
+// Get yields the time even if there is no row. A derived table would be written to disk.
 func (s *store) Get(ctx context.Context, key string) (cas.Record, error) {
 	r, err := s.run(ctx, statement{
-		head: "SELECT " + recordColumns + " FROM (SELECT 1) AS one LEFT JOIN " + s.table + " ON " + s.matchKey(key) + " WHERE ",
-		tail: " LIMIT 1 FOR UPDATE",
+		head: "SELECT " + nowMicros + ", (SELECT CONCAT_WS(' ', version, COALESCE(" + writtenMicros + ", 'none'), data) FROM " + s.table +
+			" WHERE " + s.matchKey(key) + ") FROM DUAL WHERE ",
+		tail: " LIMIT 1" + toPrimary,
 	})
 	if err != nil {
 		return cas.Record{}, err
@@ -72,9 +74,9 @@ func (s *store) Get(ctx context.Context, key string) (cas.Record, error) {
 	if len(r.rows) != 1 {
 		return cas.Record{}, fmt.Errorf("%s: reading a key returned %d rows", pkg, len(r.rows))
 	}
-	record := parseRecord(r.rows[0])
-	record.Key = key
-	return record, nil
+	version, rest, _ := strings.Cut(r.rows[0][1], " ")
+	written, data, _ := strings.Cut(rest, " ")
+	return cas.Record{Key: key, Version: version, Data: []byte(data), Written: parseMicros(written), Now: parseMicros(r.rows[0][0])}, nil
 }
 
 func (s *store) Put(ctx context.Context, version string, w cas.Write) (cas.Record, error) {
@@ -109,20 +111,19 @@ func (s *store) changeRow(ctx context.Context, head string) error {
 	return err
 }
 
-// List ends in FOR UPDATE only for proxies: that locks no row of a derived table.
 func (s *store) List(ctx context.Context, prefix, after string, limit int) ([]cas.Record, error) {
 	r, err := s.run(ctx, statement{
-		head: fmt.Sprintf("SELECT %s FROM (SELECT lock_key, version, data, written FROM %s WHERE prefix = %s AND lock_key > %s "+
-			"AND lock_key >= %s AND lock_key < %s AND ", recordColumns, s.table, literal(s.opts.Prefix), literal(after),
-			literal(prefix), literal(prefix+"\xff")), // UTF-8 has no such byte
-		tail: fmt.Sprintf(" ORDER BY lock_key LIMIT %d) AS page LIMIT %[1]d FOR UPDATE", limit),
+		head: fmt.Sprintf("SELECT lock_key, version, data, %s, %s FROM (SELECT lock_key, version, data, written FROM %s "+
+			"WHERE prefix = %s AND lock_key > %s AND lock_key >= %s AND lock_key < %s AND ",
+			writtenMicros, nowMicros, s.table, literal(s.opts.Prefix), literal(after), literal(prefix), literal(prefix+"\xff")), // UTF-8 has no such byte
+		tail: fmt.Sprintf(" ORDER BY lock_key LIMIT %d) AS page LIMIT %[1]d", limit) + toPrimary,
 	})
 	if err != nil {
 		return nil, err
 	}
 	records := make([]cas.Record, len(r.rows))
 	for i, row := range r.rows {
-		records[i] = parseRecord(row)
+		records[i] = cas.Record{Key: row[0], Version: row[1], Data: []byte(row[2]), Written: parseMicros(row[3]), Now: parseMicros(row[4])}
 	}
 	slices.SortFunc(records, func(a, b cas.Record) int { return strings.Compare(a.Key, b.Key) })
 	return records, nil

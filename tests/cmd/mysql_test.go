@@ -57,7 +57,7 @@ func TestMySQLCrowd(t *testing.T) {
 }
 
 func testMySQLCrowd(t *testing.T, server *servers.MySQL) {
-	const waiters, ttl = 100, 3 * time.Second
+	const waiters, together, ttl = 100, 10, 3 * time.Second
 	f, s := rig.Fixture{T: t}, store{url: server.URL("create_schema=true")}
 	backend, err := dlmurl.OpenBackend(f.Ctx(), s.url)
 	f.Must(err)
@@ -65,11 +65,15 @@ func testMySQLCrowd(t *testing.T, server *servers.MySQL) {
 	held := f.Acquire(m, "k", ttl)
 	tokens := filepath.Join(t.TempDir(), "tokens")
 	var all []*process
-	for range waiters {
-		all = append(all, s.start(t, "run", "k", "--", "sh", "-c", `echo $DLM_TOKEN >>"$0"`, tokens))
-	}
-	for _, p := range all {
-		p.says("waiting for")
+	// Starting all at once would leave the server, which shares the machine, no CPU time.
+	for range waiters / together {
+		for range together {
+			all = append(all, s.start(t, "run", "k", "--", "sh", "-c", `echo $DLM_TOKEN >>"$0"`, tokens))
+		}
+		for _, p := range all[len(all)-together:] {
+			p.says("waiting for")
+		}
+		f.Held(held)
 	}
 	queued := time.Now()
 	f.Until("the holder has renewed for longer than its TTL", func() bool {

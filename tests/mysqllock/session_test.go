@@ -125,7 +125,7 @@ func testOpenTransaction(f *fixture) {
 	f.Granted(b, request("k", "c"))
 }
 
-// A change that may yet be rolled back is never read, and does not block a listing.
+// A change that may yet be rolled back blocks no read, and frees no lock.
 func testUncommittedRow(f *fixture) {
 	f.Granted(f.backend(), request("k", "a"))
 	tx, err := f.db().BeginTx(f.Ctx(), nil)
@@ -133,14 +133,15 @@ func testUncommittedRow(f *fixture) {
 	defer tx.Rollback()
 	_, err = tx.ExecContext(f.Ctx(), "DELETE FROM dlm_locks WHERE lock_key = 'k' AND prefix = '"+f.opts.Prefix+"'")
 	f.Must(err)
-	if list, err := f.backend("innodb_lock_wait_timeout=1").List(f.Ctx(), "", "", 10); err != nil || len(list) != 1 {
-		f.Errorf("List = %+v, %v", list, err)
-	}
 	db := f.db("innodb_lock_wait_timeout=1")
 	db.SetMaxOpenConns(1)
+	f.Refused(f.over(db), request("k", "b"))
+	if list, err := f.over(db).List(f.Ctx(), "", "", 10); err != nil || len(list) != 1 {
+		f.Errorf("List = %+v, %v", list, err)
+	}
 	f.exec(db, "SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED")
-	if info, err := f.over(db).Inspect(f.Ctx(), "k"); !errors.Is(err, driver.ErrNotApplied) {
-		f.Errorf("Inspect = %+v, %v, want a lock wait timeout", info, err)
+	if _, err := f.over(db).Acquire(f.Ctx(), request("k", "b")); !errors.Is(err, driver.ErrNotApplied) {
+		f.Errorf("Acquire after a dirty read: %v, want a lock wait timeout", err)
 	}
 }
 
