@@ -60,7 +60,7 @@ where a lock ends with the process that acquired it.`,
 
 func (r *request) acquireHandle(ctx context.Context, asJSON bool) error {
 	defer r.close()
-	r.detached = true
+	r.detached, r.app.handleTTL = true, r.opts.ttl
 	if err := r.acquire(ctx); err != nil {
 		return err
 	}
@@ -97,6 +97,7 @@ is 79 if the lock is no longer held.`,
 			if !cmd.Flags().Changed("ttl") {
 				ttl = h.TTL
 			}
+			a.handleTTL = ttl
 			return a.withHandle(cmd.Context(), h, func(ctx context.Context, m *dlm.Manager) error { return m.ExtendHandle(ctx, h, ttl) })
 		},
 	}

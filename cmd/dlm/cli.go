@@ -70,7 +70,8 @@ type app struct {
 	backend        string
 	journalURL     string
 	connectTimeout time.Duration
-	mu             sync.Mutex // serializes writes to Err
+	handleTTL      time.Duration // of the lock that acquire or extend leaves to its caller
+	mu             sync.Mutex    // serializes writes to Err
 }
 
 // commands build the subcommands.

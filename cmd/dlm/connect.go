@@ -48,7 +48,7 @@ func (a *app) withManagerOn(ctx context.Context, store *dlmurl.Store, fn func(co
 			return unavailable(ctx, store, err)
 		}
 		recording := a.record(store, a.say)
-		defer recording.close(timeouts.Journal)
+		defer recording.close(a.journalWait())
 		m, err := dlm.NewManager(backend, &dlm.LockConfig{CallTimeout: a.connectTimeout, Observer: recording.observer()})
 		if err != nil {
 			return classify(err)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
@@ -39,7 +40,7 @@ func (j *job) recordExit(ctx context.Context, err error) {
 	if j.recording != nil {
 		j.recording.recorder.Amend(own)
 	}
-	if daemon, ok := driver.As[holdReporter](j.trace.Backend); ok && !j.app.journalIsOff() {
+	if daemon, ok := driver.As[holdReporter](j.trace.Backend); ok {
 		j.report(ctx, daemon, own)
 	}
 }
@@ -56,12 +57,18 @@ func (j *job) report(ctx context.Context, daemon holdReporter, own history.Hold)
 	j.mu.Lock()
 	kept := j.kept
 	j.mu.Unlock()
-	switch {
-	case kept == nil:
-	case kept.Value == own.Owner:
-		own.Expires, own.Planned = kept.Time.Add(kept.Kept), true
-	default:
-		_ = daemon.ReportHold(ctx, history.Hold{Key: j.key, Token: kept.Token, Owner: kept.Value, Expires: kept.Time.Add(kept.Kept), Planned: true})
+	reports := []history.Hold{own}
+	if j.app.journalIsOff() {
+		reports = nil
 	}
-	_ = daemon.ReportHold(ctx, own)
+	if kept != nil { // even with the journal off, or the daemon would alert on every run
+		planned := history.Hold{Key: j.key, Token: kept.Token, Owner: kept.Value, Expires: kept.Time.Add(kept.Kept), Planned: true}
+		if len(reports) > 0 && kept.Value == own.Owner {
+			planned.ExitStatus, reports = own.ExitStatus, nil
+		}
+		reports = slices.Insert(reports, 0, planned)
+	}
+	for _, h := range reports {
+		_ = daemon.ReportHold(ctx, h)
+	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/history"
 )
@@ -30,6 +31,15 @@ func (a *app) record(store *dlmurl.Store, say func(format string, args ...any)) 
 	r := &recording{journal: j, say: say}
 	r.recorder = history.NewRecorder(&history.Location{Open: j.open}, &history.Options{OnError: r.warn})
 	return r
+}
+
+// journalWait bounds the last write to the journal. The caller of acquire or extend waits
+// too, while nothing renews its lock.
+func (a *app) journalWait() time.Duration {
+	if a.handleTTL > 0 {
+		return min(timeouts.Journal, a.handleTTL/10)
+	}
+	return timeouts.Journal
 }
 
 func (r *recording) observer() dlm.Observer {

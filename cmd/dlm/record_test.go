@@ -16,6 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/history"
 )
 
@@ -204,11 +206,34 @@ func TestHistoryOfHandles(t *testing.T) {
 		t.Errorf("after an extension: %+v", hold)
 	}
 
-	expired := h.ok("acquire", "--ttl=2s", "expired")
+	expired := h.detach("expired", 2*time.Second)
 	h.await("expired?", "expired")
 	if code, _, _ := h.call("extend", expired); code != 79 || !strings.HasPrefix(h.ends("expired"), "expired") {
 		t.Errorf("late extension: exit code %d:\n%s", code, h.ok("history"))
 	}
+}
+
+// detach is dlm acquire without its limit on the wait for the journal, which is short for a short TTL.
+func (h home) detach(key string, ttl time.Duration) string {
+	h.t.Helper()
+	ctx := h.t.Context()
+	recorder, err := history.Open(h.journal(), nil)
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	m, err := dlmurl.Open(ctx, strings.TrimSuffix(h.journal(), journalSuffix), &dlm.LockConfig{Observer: recorder})
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	lock, err := m.Acquire(ctx, key, ttl, nil)
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	handle, err := m.Detach(ctx, lock)
+	if err := errors.Join(err, m.Close(ctx), recorder.Close(ctx)); err != nil {
+		h.t.Fatal(err)
+	}
+	return handle.String()
 }
 
 func TestJournalIsInherited(t *testing.T) {
@@ -371,6 +396,26 @@ func TestJournalDelaysOnlyTheExit(t *testing.T) {
 	}
 }
 
+func TestJournalLeavesTheLeaseToTheCaller(t *testing.T) {
+	t.Parallel()
+	for ttl, want := range map[string]time.Duration{"1s": 100 * time.Millisecond, "1m": time.Second} {
+		inVirtualTime(t, func(t *testing.T, h *virtualHost) {
+			h.env["DLM_JOURNAL"] = "stalled://write/hangs"
+			run := func(args ...string) string {
+				var out strings.Builder
+				m, began := h.main(), time.Now()
+				m.Out = &out
+				if code := m.Run(t.Context(), args); code != 0 || time.Since(began) != want {
+					t.Errorf("%s --ttl %s: exit code %d after %v, want 0 after %v: %s", args[0], ttl, code, time.Since(began), want, &h.stderr)
+				}
+				return out.String()
+			}
+			run("extend", run("acquire", "--ttl", ttl, "k"))
+			time.Sleep(3 * time.Hour)
+		})
+	}
+}
+
 // reportingBackend is a daemon that never responds to a report.
 type reportingBackend struct {
 	*virtualBackend
@@ -397,10 +442,12 @@ func TestRunReportsToDaemon(t *testing.T) {
 	const end = 2 * time.Second
 	start, release, exit := logEntry{"start", 0}, logEntry{"release", end}, logEntry{"dlm exits", end + time.Second}
 	for flags, log := range map[string][]logEntry{
-		"":               {start, release, {"report exit 3", end}, exit},
-		"--journal off":  {start, release, {"dlm exits", end}},
-		"--min-hold 1h":  {start, {"report exit 3, expires at 1h0m0s", end}, exit},
-		"--min-hold 10s": {start, release, {"report, expires at 10s", end}, {"report exit 3", exit.at}, exit},
+		"":                             {start, release, {"report exit 3", end}, exit},
+		"--journal off":                {start, release, {"dlm exits", end}},
+		"--journal off --min-hold 1h":  {start, {"report, expires at 1h0m0s", end}, exit},
+		"--journal off --min-hold 10s": {start, release, {"report, expires at 10s", end}, exit},
+		"--min-hold 1h":                {start, {"report exit 3, expires at 1h0m0s", end}, exit},
+		"--min-hold 10s":               {start, release, {"report, expires at 10s", end}, {"report exit 3", exit.at}, exit},
 	} {
 		inVirtualTime(t, func(_ *testing.T, h *virtualHost) {
 			h.isDaemon = true

@@ -65,7 +65,7 @@ func (a *app) newRequest(opts *lockOptions, key string) (*request, error) {
 }
 
 func (r *request) close() {
-	r.recording.close(timeouts.Journal)
+	r.recording.close(r.app.journalWait())
 	r.messenger.close()
 	signal.Stop(r.signals)
 }

@@ -93,7 +93,7 @@ var commandMutants = []mutant{
 	{
 		name: "command/hanging-journal-delays-the-exit",
 		file: "cmd/dlm/request.go",
-		old:  "r.recording.close(timeouts.Journal)",
+		old:  "r.recording.close(r.app.journalWait())",
 		new:  "r.recording.close(time.Minute)",
 		pkg:  "./cmd/dlm",
 		test: "^TestJournalDelaysOnlyTheExit$",
