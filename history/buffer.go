@@ -29,9 +29,9 @@ const (
 // buffer holds what a recorder has not written yet. It does no I/O.
 type buffer struct {
 	unwritten map[ID]*openHold
-	written   map[ID]time.Duration // the TTLs of the open holds that the journal has
-	untracked bool                 // the journal has open holds that did not fit into written
-	leastTTL  time.Duration        // no open hold that the journal has is shorter
+	written   map[ID]*Hold  // the open holds that the journal has
+	untracked bool          // the journal has open holds that did not fit into written
+	leastTTL  time.Duration // no open hold that the journal has is shorter
 	spare     []*openHold
 	queues    [priorities][]Hold
 	gaps      gapList
@@ -52,7 +52,7 @@ type openHold struct {
 
 func newBuffer(rate int) buffer {
 	return buffer{
-		unwritten: map[ID]*openHold{}, written: map[ID]time.Duration{}, leastTTL: math.MaxInt64,
+		unwritten: map[ID]*openHold{}, written: map[ID]*Hold{}, leastTTL: math.MaxInt64,
 		limit: rateLimit{cost: time.Second / time.Duration(rate)},
 	}
 }
@@ -140,8 +140,8 @@ func (b *buffer) extendTTL(h *Hold) {
 	id := h.id()
 	if open := b.unwritten[id]; open != nil {
 		open.TTL = max(open.TTL, h.TTL)
-	} else if ttl, ok := b.written[id]; ok && h.TTL > ttl {
-		b.written[id] = h.TTL
+	} else if written := b.written[id]; written != nil && h.TTL > written.TTL {
+		written.TTL = h.TTL
 		b.amend(h)
 	}
 }
@@ -215,18 +215,27 @@ func (b *buffer) takeStarts(now time.Time, all bool) (holds []Hold) {
 func (b *buffer) markWritten(h *Hold) {
 	b.leastTTL = min(b.leastTTL, cmp.Or(h.TTL, math.MaxInt64))
 	if len(b.written) < maxOpen {
-		b.written[h.id()] = h.TTL
+		b.written[h.id()] = new(*h)
 	} else {
 		b.untracked = true
 	}
+}
+
+func (b *buffer) writtenHolds() (holds []Hold) {
+	for _, written := range b.written {
+		h := *written
+		h.Outcome, h.End = Held, time.Time{}
+		holds = append(holds, h)
+	}
+	return holds
 }
 
 // shortestTTL returns a lower bound of the written holds' TTLs, which is exact if they are few.
 func (b *buffer) shortestTTL() time.Duration {
 	if len(b.written) <= maxBatch && !b.untracked {
 		b.leastTTL = math.MaxInt64
-		for _, ttl := range b.written {
-			b.leastTTL = min(b.leastTTL, cmp.Or(ttl, math.MaxInt64))
+		for _, h := range b.written {
+			b.leastTTL = min(b.leastTTL, cmp.Or(h.TTL, math.MaxInt64))
 		}
 	}
 	return b.leastTTL

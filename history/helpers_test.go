@@ -44,8 +44,9 @@ type recorder struct {
 	*history.Recorder
 	fault atomic.Pointer[func(context.Context) error]
 	// skip leaves holds out of the writes, to keep a test fast.
-	skip   func(history.Hold) bool
-	writes atomic.Int64
+	skip      func(history.Hold) bool
+	writes    atomic.Int64
+	slowPrune atomic.Bool
 }
 
 type faultyJournal struct {
@@ -63,6 +64,13 @@ func (j faultyJournal) Write(ctx context.Context, b *history.Batch) error {
 		batch.Holds = slices.DeleteFunc(slices.Clone(b.Holds), j.rec.skip)
 	}
 	return j.Journal.Write(ctx, &batch)
+}
+
+func (j faultyJournal) Prune(ctx context.Context) (bool, error) {
+	if j.rec.slowPrune.Load() {
+		return false, hang(ctx)
+	}
+	return j.Journal.Prune(ctx)
 }
 
 func (rec *recorder) inject(ctx context.Context) error {

@@ -28,6 +28,7 @@ const (
 func (o Outcome) Abnormal() bool { return o == Expired || o == Forced || o == Lost }
 
 // Hold is one grant of a key, from its start to its end. Key, Token and Owner identify it.
+// The "@CLIENT" that the daemon appends to an owner makes no difference.
 type Hold struct {
 	Key   string
 	Token int64

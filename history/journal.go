@@ -17,7 +17,8 @@ var (
 // the other methods, from one goroutine.
 type Journal interface {
 	Reader
-	// Resume returns what the named writer stored last, or zero values.
+	// Resume returns what the named writer stored last. Write fails if the journal is
+	// replaced afterwards.
 	Resume(ctx context.Context, name string) (Progress, error)
 	// Write stores a batch atomically. Repeating it changes nothing.
 	Write(ctx context.Context, b *Batch) error
@@ -69,8 +70,10 @@ type Position struct {
 	Time  time.Time
 }
 
-// Progress is the stored state of a durable writer.
+// Progress is what a journal has stored of a writer. Only a durable one has a position and a run.
 type Progress struct {
+	// Journal is a random number that tells the journal from one that replaces it.
+	Journal  int64
 	Position Position
 	// Run is its latest run.
 	Run Run

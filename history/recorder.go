@@ -58,14 +58,18 @@ type Recorder struct {
 	wake   chan struct{} // there is something to write
 	urgent chan struct{} // a caller waits for the write
 	cancel context.CancelFunc
-	done   chan struct{} // the goroutine has ended
-	result error         // of the last write; set before done is closed
+	// closing ends when Close is called.
+	closing    context.Context
+	beginClose context.CancelFunc
+	done       chan struct{} // the goroutine has ended
+	result     error         // of the last write; set before done is closed
 
 	mu      sync.Mutex
 	buf     buffer
 	log     replay
 	flushes []chan error
 	closed  bool
+	saved   bool // Close has written everything
 	stats   Stats
 	sending int       // records taken from the buffer and not yet written
 	synced  time.Time // everything recorded before has been written
@@ -80,14 +84,15 @@ func NewRecorder(loc *Location, opts *Options) *Recorder {
 		loc: loc, writer: Writer{Name: processName()}, synced: time.Now(), buf: newBuffer(cmp.Or(loc.Rate, DefaultRate)),
 		wake: make(chan struct{}, 1), urgent: make(chan struct{}, 1), cancel: cancel, done: make(chan struct{}),
 	}
+	r.closing, r.beginClose = context.WithCancel(ctx)
 	if opts != nil {
 		r.opts = *opts
 	}
 	if r.opts.Complete && r.opts.Name != "" {
 		r.writer = Writer{Name: r.opts.Name, Durable: true}
 	}
-	s := &sender{r: r, runFrom: r.synced}
-	go s.run(ctx)
+	s := &sender{r: r, run: Run{From: r.synced, To: r.synced}}
+	go s.loop(ctx)
 	return r
 }
 
@@ -248,11 +253,17 @@ func (r *Recorder) Close(ctx context.Context) error {
 	r.mu.Lock()
 	r.closed = true
 	r.mu.Unlock()
+	r.beginClose()
 	signal(r.urgent)
 	select {
 	case <-r.done:
 		return r.result
 	case <-ctx.Done():
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if r.saved {
+			return nil
+		}
 		return r.wrap(ctx.Err())
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -207,6 +208,33 @@ func TestCloseEndsWithItsContext(t *testing.T) {
 			r.Errorf("History: %v", err)
 		}
 	})
+}
+
+func TestPruningYieldsToClose(t *testing.T) {
+	inBubble(t, func(r *rig) {
+		rec, h := r.recorder(nil), hold("k", 1)
+		rec.slowPrune.Store(true)
+		rec.Start(h)
+		time.Sleep(time.Second)
+		rec.End(ended(h, history.Released))
+		ctx, cancel := context.WithTimeout(r.Context(), time.Second)
+		defer cancel()
+		r.check(rec.Close(ctx))
+		r.wantHolds(all, "k 0s-1s released")
+	})
+}
+
+func TestReplacedJournalGetsTheOpenHolds(t *testing.T) {
+	for _, opts := range []*history.Options{nil, node} {
+		inBubble(t, func(r *rig) {
+			rec := r.recorder(opts)
+			rec.Start(hold("k", 1))
+			time.Sleep(time.Second)
+			r.check(os.RemoveAll(filepath.Dir(r.loc.File)))
+			time.Sleep(2 * history.MaxHeartbeat)
+			r.wantHolds(history.Query{Since: time.Now()}, "k 0s- held")
+		})
+	}
 }
 
 func TestShortLivedWritersPrune(t *testing.T) {

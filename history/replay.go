@@ -12,10 +12,11 @@ const (
 
 // replay is a recorder's place in a replicated log.
 type replay struct {
-	stored  Position // where the previous process stopped; zero until the journal is open
-	first   Position // the first that this process saw
-	applied Position // the last
-	jump    *jump    // not yet written
+	stored  Position  // where the previous process stopped; zero until the journal is open
+	first   Position  // the first that this process saw
+	applied Position  // the last
+	jump    *jump     // not yet written
+	current time.Time // the last argument of CaughtUp
 }
 
 // jump is a restored state. The journal may have missed the entries before it.
@@ -88,6 +89,16 @@ func (r *Recorder) Apply(pos Position, holds []Hold) {
 	}
 }
 
+// CaughtUp records that all entries committed before t have been applied. Without it, the time
+// since the last entry is a [GapOffline], because the node may be cut off from the log. Call it
+// at least every [MaxHeartbeat].
+func (r *Recorder) CaughtUp(t time.Time) {
+	if r.lock() {
+		defer r.unlock()
+		r.log.current = later(r.log.current, t)
+	}
+}
+
 // Restore records that the store's state was replaced by that at pos, in which the given
 // holds are open. The recorder keeps the slice.
 //
@@ -121,6 +132,7 @@ func (r *Recorder) Restore(pos Position, open []Hold) {
 		}
 	}
 	clear(r.buf.written)
+	r.buf.untracked = false
 	for _, h := range open {
 		if pos.Time.Sub(h.Start) < recentStart && len(r.buf.unwritten) < maxOpen {
 			r.buf.start(&h, true)

@@ -71,6 +71,7 @@ func TestReplay(t *testing.T) {
 					log = log[1:]
 				}
 				rec.apply(log...)
+				rec.CaughtUp(time.Now())
 				rec.heal()
 				time.Sleep(time.Second)
 				r.wantHolds(history.Query{Prefixes: []string{"o", "d", "u"}}, "unwritten 0s- held", "open 0s- held", "done 0s-1h0m0s expired")
@@ -109,6 +110,30 @@ func TestJump(t *testing.T) {
 			r.wantGaps("offline 1s-31s 0")
 		})
 	}
+}
+
+// A node that is cut off from the log claims nothing, whether it has restarted or not.
+func TestCutOffNode(t *testing.T) {
+	inBubble(t, func(r *rig) {
+		var log replicatedLog
+		rec := r.recorder(node)
+		rec.apply(log.append(hold("k", 1)))
+		time.Sleep(2 * time.Second)
+		rec.CaughtUp(time.Now())
+		time.Sleep(58 * time.Second)
+		r.wantGaps("offline 2s-1m0s 0")
+		rec.kill()
+
+		rec = r.recorder(node)
+		r.check(rec.Flush(r.Context()))
+		r.wantGaps("offline 2s-1m0s 0")
+		rec.apply(log...)
+		r.check(rec.Flush(r.Context()))
+		r.wantGaps("offline 2s-1m0s 0")
+		rec.CaughtUp(time.Now())
+		r.check(rec.Flush(r.Context()))
+		r.wantGaps()
+	})
 }
 
 // A replaced cluster repeats the indexes of the old one.

@@ -24,13 +24,15 @@ type sender struct {
 	journal Journal
 	resumed bool
 	stored  Progress
-	runFrom time.Time
+	run     Run
 
 	steps     []step // taken from the buffer, and not yet written
 	takenAt   time.Time
 	heartbeat time.Duration // the time to the next one, or 0 if none is needed
 	wroteAt   time.Time
 	pruning   bool
+	// incomplete is set if the journal was replaced, and lacks open holds that are not tracked.
+	incomplete bool
 }
 
 // step is a batch to write, or holds to abandon.
@@ -39,7 +41,7 @@ type step struct {
 	abandon *Abandonment
 }
 
-func (s *sender) run(ctx context.Context) {
+func (s *sender) loop(ctx context.Context) {
 	r := s.r
 	defer close(r.done)
 	defer s.closeJournals()
@@ -65,7 +67,12 @@ func (s *sender) run(ctx context.Context) {
 			flushed <- r.wrap(err)
 		}
 		if closed {
-			r.result = r.wrap(err)
+			r.mu.Lock()
+			r.result, r.saved = r.wrap(err), err == nil
+			r.mu.Unlock()
+			if err == nil {
+				_, _ = s.journal.Prune(ctx) // the records are safe, and the next writer tries again
+			}
 			return
 		}
 		if err != nil {
@@ -124,7 +131,7 @@ func (s *sender) send(ctx context.Context, closing, flushing bool) error {
 	}
 	if err == nil {
 		s.take(closing, flushing)
-		if len(s.steps) == 0 && s.pruning && !closing {
+		if len(s.steps) == 0 && s.pruning {
 			err = s.prune(ctx)
 		}
 	}
@@ -138,29 +145,35 @@ func (s *sender) send(ctx context.Context, closing, flushing bool) error {
 	return err
 }
 
-func (s *sender) open(ctx context.Context) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
-	defer cancel()
-	if s.journal == nil {
-		journal, err := s.r.loc.Open(ctx, ReadWrite)
-		if err != nil {
-			return err
-		}
-		s.journal = journal
-	}
-	if s.resumed || !s.r.writer.Durable {
+func (s *sender) open(ctx context.Context) error {
+	if s.journal != nil {
 		return nil
 	}
-	if s.stored, err = s.journal.Resume(ctx, s.r.writer.Name); err != nil {
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	defer cancel()
+	r := s.r
+	journal, err := r.loc.Open(ctx, ReadWrite)
+	if err != nil {
 		return err
 	}
-	s.resumed = true
-	if s.stored.Position.Index > 0 { // the replay covers the time in between
-		s.runFrom = cmp.Or(s.stored.Run.From, s.stored.Position.Time)
+	s.journal = journal
+	stored, err := journal.Resume(ctx, r.writer.Name)
+	if err != nil {
+		return err
 	}
-	s.r.mu.Lock()
-	defer s.r.mu.Unlock()
-	s.r.resume(s.stored.Position)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch {
+	case !s.resumed:
+		s.resumed, s.stored = true, stored
+		if stored.Position.Index > 0 { // the replay covers the time in between
+			s.run = Run{From: cmp.Or(stored.Run.From, stored.Position.Time), To: later(stored.Run.To, stored.Position.Time)}
+		}
+		r.resume(stored.Position)
+	case stored.Journal != s.stored.Journal: // it was replaced
+		s.stored.Journal, s.incomplete = stored.Journal, r.buf.untracked
+		s.addHolds(r.buf.writtenHolds())
+	}
 	return nil
 }
 
@@ -181,7 +194,14 @@ func (s *sender) take(closing, flushing bool) {
 	}
 	var open map[ID]bool
 	if jump != nil {
-		open = r.buf.openIDs()
+		open, s.incomplete = r.buf.openIDs(), false
+	}
+	if s.incomplete {
+		r.buf.gaps.extend(GapDropped, r.synced, now.Add(2*MaxHeartbeat), 0)
+	}
+	current := now // up to when the writer has seen every hold
+	if position.Index > 0 {
+		current = later(r.log.applied.Time, r.log.current)
 	}
 	last := Batch{Gaps: r.buf.gaps.take()}
 	s.heartbeat = s.heartbeatInterval()
@@ -197,7 +217,8 @@ func (s *sender) take(closing, flushing bool) {
 		s.steps = append(s.steps, step{abandon: abandon})
 	}
 	if r.opts.Complete {
-		last.Runs = append(last.Runs, Run{From: s.runFrom, To: later(s.runFrom, now), Live: !closing})
+		s.run.To, s.run.Live = later(s.run.To, current), !closing && now.Sub(current) <= 2*MaxHeartbeat
+		last.Runs = append(last.Runs, s.run)
 	}
 	if r.writer.Durable {
 		last.Position = &position
@@ -238,8 +259,8 @@ func (s *sender) addJump(j *jump, open map[ID]bool) []Run {
 	if !hasLog && j.from.Index == 0 {
 		return nil
 	}
-	ended := Run{From: s.runFrom, To: later(s.runFrom, j.from.Time)}
-	s.runFrom = j.to.Time
+	ended := Run{From: s.run.From, To: later(s.run.From, j.from.Time)}
+	s.run = Run{From: j.to.Time, To: j.to.Time}
 	return []Run{ended}
 }
 
@@ -293,10 +314,19 @@ func (s *sender) write(ctx context.Context, next *step) error {
 	return s.journal.Write(ctx, b)
 }
 
-func (s *sender) prune(ctx context.Context) (err error) {
+// prune takes a step of retention, unless Close has records to write first.
+func (s *sender) prune(ctx context.Context) error {
+	closing := s.r.closing
+	if closing.Err() != nil {
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	s.pruning, err = s.journal.Prune(ctx)
+	defer context.AfterFunc(closing, cancel)()
+	more, err := s.journal.Prune(ctx)
+	if s.pruning = more; closing.Err() != nil {
+		return nil
+	}
 	return err
 }
 

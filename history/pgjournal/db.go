@@ -3,6 +3,8 @@ package pgjournal
 import (
 	"context"
 	"errors"
+	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -36,7 +38,7 @@ func (d *database) Query(ctx context.Context, s sqljournal.Statement, row func(s
 
 // Exec sends the whole transaction at once, so that a slow client holds no row locks. After
 // an error, the pool discards the connection.
-func (d *database) Exec(ctx context.Context, statements []sqljournal.Statement) error {
+func (d *database) Exec(ctx context.Context, statements []sqljournal.Statement, _ bool) error {
 	if d.readOnly {
 		return errors.New("the journal was opened for reading")
 	}
@@ -58,14 +60,23 @@ func (d *database) Now(ctx context.Context) (time.Time, error) {
 	return time.UnixMicro(micros), err
 }
 
-// Size adds up the rows if the files are too large, because deleting does not shrink them.
+// sampleBytes is how much of the table Size reads.
+const sampleBytes = 16 << 20
+
+// Size adds up a sample of the rows if the files are too large, because deleting does not shrink them.
 func (d *database) Size(ctx context.Context, limit int64) (size int64, err error) {
-	if err := d.pool.QueryRow(ctx, "SELECT pg_total_relation_size(CAST($1 AS regclass))", d.holds).Scan(&size); err != nil || size < limit {
+	var table int64
+	err = d.pool.QueryRow(ctx, "SELECT pg_total_relation_size(CAST($1 AS regclass)), pg_relation_size(CAST($1 AS regclass))", d.holds).Scan(&size, &table)
+	if err != nil || size < limit {
 		return size, err
 	}
-	err = d.pool.QueryRow(ctx, "SELECT coalesce(sum("+sqljournal.RowSizeSQL+"), 0) FROM "+d.holds).Scan(&size)
-	return size, err
+	share := sampleBytes / float64(max(table, sampleBytes))
+	query := fmt.Sprintf("SELECT coalesce(sum(%s), 0) FROM %s TABLESAMPLE SYSTEM (%f)", sqljournal.RowSizeSQL, d.holds, 100*share)
+	err = d.pool.QueryRow(ctx, query).Scan(&size)
+	return int64(float64(size) / share), err
 }
+
+func (*database) Capacity(context.Context) (int64, error) { return math.MaxInt64, nil }
 
 func (d *database) Close() error {
 	pgurl.ClosePool(d.pool)

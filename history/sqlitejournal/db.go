@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"os"
 	"time"
 
 	"modernc.org/sqlite"
@@ -28,8 +29,11 @@ var dialect = &sqljournal.Dialect{
 // database is one connection. It implements sqljournal.DB.
 type database struct {
 	db *sql.DB
-	// beforeWrite can refuse a transaction.
-	beforeWrite func(context.Context) error
+
+	// Only a writer has these.
+	path    string
+	file    os.FileInfo
+	minFree int64 // 0 for the default
 }
 
 func openDatabase(path, params string) (*database, error) {
@@ -76,8 +80,8 @@ func (d *database) Query(ctx context.Context, s sqljournal.Statement, row func(s
 	})
 }
 
-func (d *database) Exec(ctx context.Context, statements []sqljournal.Statement) error {
-	if err := d.beforeWrite(ctx); err != nil {
+func (d *database) Exec(ctx context.Context, statements []sqljournal.Statement, adds bool) error {
+	if err := d.checkWrite(ctx, adds); err != nil {
 		return err
 	}
 	return d.transact(ctx, func(tx *sql.Tx) error { return execAll(tx, statements) })
@@ -114,12 +118,6 @@ func execAll(tx *sql.Tx, statements []sqljournal.Statement) (err error) {
 }
 
 func (*database) Now(context.Context) (time.Time, error) { return time.Now(), nil }
-
-func (d *database) Size(ctx context.Context, _ int64) (size int64, err error) {
-	const query = "SELECT (page_count - freelist_count) * page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size"
-	err = whileBusy(ctx, func() error { return d.db.QueryRowContext(ctx, query).Scan(&size) })
-	return size, err
-}
 
 func (d *database) Close() error { return d.db.Close() }
 

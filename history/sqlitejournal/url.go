@@ -6,7 +6,7 @@
 //	recorder, err := history.Open("sqlite:///var/lib/app/history.db", nil)
 //
 // Besides max_age, max_size and rate, the URL takes group, the Unix group that shares the
-// file, and min_free, the free disk space below which nothing is written. Without a path,
+// file, and min_free, the free disk space below which the file does not grow. Without a path,
 // the file is history.db next to the default SQLite store.
 package sqlitejournal
 

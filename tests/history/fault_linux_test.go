@@ -84,6 +84,34 @@ func TestFullDisk(t *testing.T) {
 		}
 		survive(t, filepath.Join(t.TempDir(), "locks.db"), filepath.Join(dir, "b.db"), fill, empty, "full")
 	})
+	t.Run("by the journal", func(t *testing.T) {
+		s := &site{T: t, url: "sqlite://" + filepath.Join(dir, "c.db") + "?min_free=12MB"}
+		j := s.open("")
+		n := 0
+		write := func() error {
+			batch := &history.Batch{}
+			for range 100 {
+				n++
+				batch.Holds = append(batch.Holds, released(fmt.Sprintf("%01000d", n), time.Hour-time.Duration(n)*time.Millisecond, 0))
+			}
+			return j.Write(t.Context(), batch)
+		}
+		var refused error
+		for refused == nil {
+			refused = write()
+		}
+		if !strings.Contains(refused.Error(), "the disk is almost full") {
+			t.Fatal(refused)
+		}
+		for attempt := 0; write() != nil; attempt++ {
+			if attempt == 10 {
+				t.Fatal("the journal does not make room")
+			}
+		}
+		if page := s.page(j, history.Query{Key: fmt.Sprintf("%01000d", 1)}); len(page.Holds) != 0 || !page.Gaps[0].To.After(ago(time.Hour)) {
+			t.Errorf("the oldest hold: %d holds, gaps %+v", len(page.Holds), page.Gaps)
+		}
+	})
 	t.Run("read-only", func(t *testing.T) {
 		check(t, syscall.Mount("tmpfs", dir, "tmpfs", syscall.MS_REMOUNT|syscall.MS_RDONLY, ""))
 		j, err := history.OpenReader(t.Context(), filepath.Join(dir, "a.db"))

@@ -69,6 +69,7 @@ func TestJournal(t *testing.T) {
 	onBothJournals(t, map[string]func(*site){
 		"merge": testMerge, "queries": testQueries, "paging": testPaging, "presumed": testPresumed, "gaps": testGaps,
 		"abandon": testAbandon, "age": testRetentionByAge, "size": testRetentionBySize, "format": testFormat, "first use": testFirstUse,
+		"client suffix": testClientSuffix, "silent holder": testSilentHolder, "replaced": testReplaced,
 	})
 }
 
@@ -183,6 +184,48 @@ func testMerge(s *site) {
 	s.write(j, forced, status)
 	forced.Start, forced.StartUnknown = forced.End, true
 	s.equal("ends alone", s.page(j, history.Query{Prefixes: []string{"only"}}).Holds, []history.Hold{forced})
+}
+
+// The holder, the daemon and a forcer name one owner in two ways.
+func testClientSuffix(s *site) {
+	j := s.open("")
+	own := history.Hold{Key: "k", Owner: "ann@web/X", Start: ago(time.Hour), Outcome: history.Held}
+	bound := own
+	bound.Owner, bound.Client = "ann@web/X@billing", "billing"
+	for token, order := range [][]history.Hold{{own, bound}, {bound, own}} {
+		order[0].Token, order[1].Token, bound.Token = int64(token), int64(token), int64(token)
+		s.write(j, order[0])
+		s.write(j, order[1])
+		check(s, j.Abandon(s.Context(), node, &history.Abandonment{Before: began, Except: map[history.ID]bool{{Key: "k", Token: bound.Token, Owner: bound.Owner}: true}}))
+		s.equal("held", s.page(j, history.Query{Since: began, Holder: "x@bill"}).Holds, []history.Hold{bound})
+	}
+	s.equal("all", s.keys(j, history.Query{}), "k k")
+}
+
+// Retention must not end the hold of a process that could not reach the journal for a while.
+func testSilentHolder(s *site) {
+	j := s.open("")
+	beat := &history.Batch{Writer: history.Writer{Name: "p"}, Heartbeat: ago(time.Hour)}
+	beat.Holds = []history.Hold{{Key: "k", Start: ago(2 * time.Hour), TTL: time.Minute, Outcome: history.Held}}
+	check(s, j.Write(s.Context(), beat))
+	s.write(j, released("new", 0, 0), released("newer", -time.Second, 0))
+	s.exec("UPDATE TABLE_writers SET beat = seen; UPDATE TABLE_meta SET excess = 1")
+	s.prune("max_age=10m")
+	beat.Holds, beat.Heartbeat = nil, began
+	check(s, j.Write(s.Context(), beat))
+	s.equal("lost", s.keys(j, history.Query{Lost: true}), "")
+	s.equal("kept", s.keys(j, history.Query{}), "newer k")
+}
+
+// Another writer creates the tables anew, so no statement fails.
+func testReplaced(s *site) {
+	r, err := history.Open(s.url, nil)
+	check(s, err)
+	r.Start(history.Hold{Key: "k", TTL: time.Hour})
+	check(s, r.Flush(s.Context()))
+	s.exec("DELETE FROM TABLE_holds; UPDATE TABLE_meta SET number = 1")
+	check(s, r.Close(s.Context()))
+	s.equal("holds", s.keys(s.open(""), history.Query{}), "k")
 }
 
 func testQueries(s *site) {
@@ -325,7 +368,7 @@ func testAbandon(s *site) {
 	check(s, j.Write(s.Context(), &history.Batch{Writer: replica, Holds: []history.Hold{held("other", time.Hour)}, Position: &position, Runs: []history.Run{run}}))
 	progress, err := j.Resume(s.Context(), "replica")
 	check(s, err)
-	s.equal("progress", progress, history.Progress{Position: position, Run: run})
+	s.equal("progress", progress, history.Progress{Journal: progress.Journal, Position: position, Run: run})
 
 	a := &history.Abandonment{Before: ago(time.Minute), LastSeen: ago(5 * time.Minute), Except: map[history.ID]bool{{Key: "open"}: true}}
 	check(s, j.Abandon(s.Context(), node, a))

@@ -18,13 +18,13 @@ func TestMillion(t *testing.T) {
 		j := s.open("")
 		s.write(j)
 		load := fmt.Sprintf(`INSERT INTO TABLE_holds (lock_key, token, owner, state, start_known, started, ended, planned, folded_key,
-				folded_holder, mode, permits, ttl, waited, expires, detached, exit_status, label, client, reason, note, forced_by, writer)
+				folded_holder, mode, permits, ttl, waited, expires, detached, exit_status, label, client, reason, note, forced_by, writer, owner_suffix)
 			WITH RECURSIVE n(i) AS (SELECT CAST(1 AS bigint) UNION ALL SELECT i + 1 FROM n WHERE i < 1000000),
 			r AS (SELECT i, %d - (1000000 - i) * 2000000 AS t, CAST('' AS BYTES) AS e,
 				CAST(CASE WHEN i %% 2 = 0 THEN 'jobs/hot' ELSE 'orders/customer-' || i END AS BYTES) AS k,
 				CAST('web-' || (i %% 50) || '/6jq2zkxg3tln5wyhbvdc' || i AS BYTES) AS o FROM n)
 			SELECT k, i, o, CASE WHEN i %% 1000 = 1 THEN 9 ELSE 7 END, 2, t, t + CASE WHEN i %% 1000 = 0 THEN 86400000000 ELSE 50000 END, 0, k,
-				o, 0, 1, 30000000, 0, 0, 0, 0, CAST('web' AS BYTES), e, e, e, e, e FROM r`, began.UnixMicro())
+				o, 0, 1, 30000000, 0, 0, 0, 0, CAST('web' AS BYTES), e, e, e, e, e, e FROM r`, began.UnixMicro())
 		if strings.HasPrefix(s.url, "sqlite") {
 			s.exec("PRAGMA cache_size = -500000; " + strings.ReplaceAll(load, "BYTES", "blob"))
 		} else {

@@ -5,6 +5,7 @@ package sqljournal
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -14,6 +15,9 @@ import (
 
 // Version is the stored format.
 const Version = 1
+
+// ErrNoSpace reports that records must be deleted before more can be added.
+var ErrNoSpace = errors.New("the disk is almost full")
 
 // Statement is SQL with the placeholders $1, $2 and so on. Arguments are int64 or []byte.
 type Statement struct {
@@ -28,8 +32,10 @@ type Scan = func(dest ...any) error
 type DB interface {
 	// Query calls row for each row of the result.
 	Query(ctx context.Context, s Statement, row func(Scan) error) error
-	// Exec runs the statements in one transaction.
-	Exec(ctx context.Context, statements []Statement) error
+	// Exec runs the statements in one transaction. If they add records, it can fail with ErrNoSpace.
+	Exec(ctx context.Context, statements []Statement, adds bool) error
+	// Capacity returns the size that the disk allows, or math.MaxInt64.
+	Capacity(ctx context.Context) (int64, error)
 	// Now returns the clock that all writers and readers share.
 	Now(ctx context.Context) (time.Time, error)
 	// Size returns the bytes that the records take. If they take less than limit, any smaller number will do.
@@ -61,6 +67,7 @@ type Journal struct {
 
 	// Only the recorder's goroutine uses these.
 	meta       meta  // as of the last write or pruning
+	number     int64 // as of Resume
 	unmeasured int64 // bytes written since the size was measured
 }
 
@@ -96,6 +103,7 @@ type meta struct {
 	pruned          int64 // when retention last caught up
 	excess          int64 // bytes that retention has yet to delete
 	maxAge, maxSize int64 // 0 for the default
+	number          int64 // random, to notice a replaced journal
 }
 
 // Check fails unless the journal has a known format.
@@ -119,8 +127,8 @@ func checkVersion(version int64) error {
 
 func (j *Journal) readMeta(ctx context.Context) (m meta, err error) {
 	var version int64
-	err = j.queryRow(ctx, j.sql("SELECT version, since, pruned, excess, max_age, max_size FROM {meta}"),
-		&version, &m.since, &m.pruned, &m.excess, &m.maxAge, &m.maxSize)
+	err = j.queryRow(ctx, j.sql("SELECT version, since, pruned, excess, max_age, max_size, number FROM {meta}"),
+		&version, &m.since, &m.pruned, &m.excess, &m.maxAge, &m.maxSize, &m.number)
 	if err != nil {
 		return m, err
 	}

@@ -56,6 +56,7 @@ var columns = []struct{ name, kind, merge string }{
 	{"exit_status", "bigint", greater},
 	{"label", "{bytes}", greater},
 	{"client", "{bytes}", greater},
+	{"owner_suffix", "{bytes}", greater},
 	{"reason", "{bytes}", ofState + greater + " END"},
 	{"note", "{bytes}", greater}, // the reason of an amendment
 	{"forced_by", "{bytes}", greater},
@@ -91,14 +92,27 @@ func rowOf(h *history.Hold, writer []byte) []any {
 	if h.ExitStatus != nil {
 		status = int64(*h.ExitStatus)
 	}
-	// Folded text is valid UTF-8, so no search matches the separator.
-	holder := append(append(fold(h.Owner), 0xff), fold(h.Client)...)
+	owner, suffix := splitOwner(h.Owner)
+	holder := fold(owner + suffix)
+	if suffix == "" && h.Client != "" {
+		holder = fold(owner + "@" + h.Client)
+	}
 	return []any{
-		text(h.Key), h.Token, text(h.Owner), int64(state), known, started, ended, flag(h.Planned), fold(h.Key), holder,
+		text(h.Key), h.Token, text(owner), int64(state), known, started, ended, flag(h.Planned), fold(h.Key), holder,
 		int64(h.Mode), int64(h.Permits), h.TTL.Microseconds(), h.Waited.Microseconds(),
 		micros(h.Expires), flag(state == stateHeld && !h.Expires.IsZero()), status,
-		text(h.Label), text(h.Client), text(reason), text(note), text(h.ForcedBy), writer,
+		text(h.Label), text(h.Client), text(suffix), text(reason), text(note), text(h.ForcedBy), writer,
 	}
+}
+
+// splitOwner separates the "@CLIENT" that the daemon appends to LABEL/RANDOM. It is no part
+// of a hold's identity, because the holder does not see it.
+func splitOwner(owner string) (base, suffix string) {
+	random := strings.LastIndexByte(owner, '/') + 1
+	if at := strings.IndexByte(owner[random:], '@'); at >= 0 {
+		return owner[:random+at], owner[random+at:]
+	}
+	return owner, ""
 }
 
 // text is never nil, which would be NULL.

@@ -57,21 +57,24 @@ func (j *Journal) Prune(ctx context.Context) (more bool, err error) {
 		}
 	}
 	horizon := now - cmp.Or(m.maxAge, defaultMaxAge.Microseconds())
-	settled := max(now-settleTime.Microseconds(), horizon)
-	if m.excess > 0 {
-		settled = now - pruneInterval.Microseconds()
-	}
-	lapsed, err := j.settle(ctx, now, settled)
-	if err != nil {
-		return false, err
-	}
 	shrinking := m.excess > 0
 	list, err := j.deletions(ctx, &m, horizon)
 	if err != nil {
 		return false, err
 	}
+	// A silent holder may still be alive, so its hold is the last to go.
+	detached, silent := now-settleTime.Microseconds(), now-settleTime.Microseconds()
+	if shrinking {
+		if detached = now - pruneInterval.Microseconds(); len(list) == 0 {
+			silent = detached
+		}
+	}
+	lapsed, err := j.settle(ctx, now, max(detached, horizon), silent)
+	if err != nil {
+		return false, err
+	}
 	m.since = min(m.since, now) // an end can come from a clock that is ahead
-	more = lapsed == pruneStep || len(list) == pruneStep || shrinking && len(list) > 0
+	more = lapsed > 0 || len(list) == pruneStep || shrinking && len(list) > 0
 	if m.pruned = now; more {
 		m.pruned = 0
 	} else {
@@ -87,7 +90,7 @@ func (j *Journal) Prune(ctx context.Context) (more bool, err error) {
 			j.sql(fmt.Sprintf(`DELETE FROM {writers} WHERE (beat < $1 AND writer < {durable} OR beat < $2)
 				AND writer NOT IN (SELECT writer FROM {holds} WHERE span = %d)`, spanOpen), now-time.Hour.Microseconds(), horizon))
 	}
-	if err := j.db.Exec(ctx, list); err != nil {
+	if err := j.db.Exec(ctx, list, false); err != nil {
 		return false, err
 	}
 	j.meta = m
@@ -103,6 +106,11 @@ func (j *Journal) pruneDue(now int64) bool {
 // measure returns how many bytes to delete. They are at most a tenth of the journal, because
 // the sizes of rows are estimates.
 func (j *Journal) measure(ctx context.Context, limit int64) (int64, error) {
+	capacity, err := j.db.Capacity(ctx)
+	if err != nil {
+		return 0, err
+	}
+	limit = min(limit, capacity)
 	target := limit - limit/10 // the rest is for what is written until the next round
 	size, err := j.db.Size(ctx, target)
 	if j.unmeasured = 0; err != nil || size <= target {
@@ -111,11 +119,11 @@ func (j *Journal) measure(ctx context.Context, limit int64) (int64, error) {
 	return min(size-target+limit/50, size/10), nil
 }
 
-// settle stores the presumed ends of the holds that lapsed before a time, so that they can be deleted.
-func (j *Journal) settle(ctx context.Context, now, before int64) (int, error) {
+// settle stores the presumed ends of the holds that lapsed long enough ago, so that they can be deleted.
+func (j *Journal) settle(ctx context.Context, now, detached, silent int64) (int, error) {
 	query := fmt.Sprintf("SELECT lock_key, token, owner, ttl, expires * detached, reason, %[1]s FROM {holds} AS h%[2]s "+
-		"WHERE span = %[3]d AND started < %[4]d AND %[1]s BETWEEN 1 AND %[4]d LIMIT %[5]d",
-		lapsedSQL(now), j.hint(byTime)+joinWriter, spanOpen, before, pruneStep)
+		"WHERE span = %[3]d AND started < %[4]d AND %[1]s BETWEEN 1 AND CASE WHEN detached = 1 THEN %[4]d ELSE %[5]d END LIMIT %[6]d",
+		lapsedSQL(now), j.hint(byTime)+joinWriter, spanOpen, detached, silent, pruneStep)
 	var holds []history.Hold
 	err := j.db.Query(ctx, j.sql(query), func(scan Scan) error {
 		var ttl, expires, end int64
@@ -129,7 +137,7 @@ func (j *Journal) settle(ctx context.Context, now, before int64) (int, error) {
 	if err != nil || len(holds) == 0 {
 		return 0, err
 	}
-	return len(holds), j.db.Exec(ctx, j.endOpen(holds))
+	return len(holds), j.db.Exec(ctx, j.endOpen(holds), false)
 }
 
 // deletions returns the statements that delete the oldest holds, if they ended before the

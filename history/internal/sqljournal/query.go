@@ -212,13 +212,14 @@ func lapsedSQL(now int64) string {
 }
 
 const holdColumns = "lock_key, token, owner, state, start_known, started, ended, planned, mode, permits, ttl, waited, " +
-	"expires, detached, exit_status, label, client, reason, note, forced_by, "
+	"expires, detached, exit_status, label, client, owner_suffix, reason, note, forced_by, "
 
 func scanHold(scan Scan) (history.Hold, error) {
 	var state, known, started, ended, planned, mode, permits, ttl, waited, expires, detached, status, lapsed int64
-	var label, client, reason, note, forcedBy []byte
+	var label, client, suffix, reason, note, forcedBy []byte
 	h, err := scanID(scan, &state, &known, &started, &ended, &planned, &mode, &permits, &ttl, &waited,
-		&expires, &detached, &status, &label, &client, &reason, &note, &forcedBy, &lapsed)
+		&expires, &detached, &status, &label, &client, &suffix, &reason, &note, &forcedBy, &lapsed)
+	h.Owner += string(suffix)
 	h.Label, h.Client, h.Reason, h.ForcedBy = string(label), string(client), string(reason), string(forcedBy)
 	h.Mode, h.Permits, h.Planned = driver.Mode(mode), int(permits), planned == 1
 	h.TTL, h.Waited = time.Duration(ttl)*time.Microsecond, time.Duration(waited)*time.Microsecond

@@ -2,6 +2,7 @@ package sqljournal
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"time"
@@ -87,8 +88,8 @@ func (j *Journal) Schema() []Statement {
 	}
 	return []Statement{
 		j.sql(`CREATE TABLE {meta} (id integer PRIMARY KEY CHECK (id = 1), version bigint NOT NULL, since bigint NOT NULL,
-			pruned bigint NOT NULL, excess bigint NOT NULL, max_age bigint NOT NULL, max_size bigint NOT NULL)`),
-		j.sql(fmt.Sprintf("INSERT INTO {meta} VALUES (1, %d, 0, 0, 0, 0, 0)", Version)),
+			pruned bigint NOT NULL, excess bigint NOT NULL, max_age bigint NOT NULL, max_size bigint NOT NULL, number bigint NOT NULL)`),
+		j.sql(fmt.Sprintf("INSERT INTO {meta} VALUES (1, %d, 0, 0, 0, 0, 0, %d)", Version, rand.Int64())),
 		j.sql("CREATE TABLE {holds} (" + holds.String() + "span integer GENERATED ALWAYS AS (" + span.String() + ") STORED, " +
 			"PRIMARY KEY (lock_key, token, owner))"),
 		j.sql("CREATE INDEX {by_time} ON {holds} (span, started, token, lock_key)"),

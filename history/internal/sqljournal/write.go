@@ -3,6 +3,7 @@ package sqljournal
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -28,11 +29,17 @@ func writerID(w history.Writer) []byte {
 
 // Resume implements history.Journal.
 func (j *Journal) Resume(ctx context.Context, name string) (history.Progress, error) {
+	m, err := j.readMeta(ctx)
+	if err != nil {
+		return history.Progress{}, err
+	}
+	j.number = m.number
 	var index, at, from, to int64
-	err := j.queryRow(ctx, j.sql(`SELECT log_index, log_time, coalesce(started, 0), coalesce(ended, 0)
+	err = j.queryRow(ctx, j.sql(`SELECT log_index, log_time, coalesce(started, 0), coalesce(ended, 0)
 		FROM {writers} w LEFT JOIN {runs} r ON r.writer = w.writer WHERE w.writer = $1 ORDER BY ended DESC, started DESC LIMIT 1`,
 		writerID(history.Writer{Name: name, Durable: true})), &index, &at, &from, &to)
 	return history.Progress{
+		Journal:  m.number,
 		Position: history.Position{Index: uint64(index), Time: timeOf(at)}, Run: history.Run{From: timeOf(from), To: timeOf(to)},
 	}, err
 }
@@ -41,6 +48,9 @@ func (j *Journal) Resume(ctx context.Context, name string) (history.Progress, er
 func (j *Journal) Write(ctx context.Context, b *history.Batch) (err error) {
 	if j.meta, err = j.readMeta(ctx); err != nil {
 		return err
+	}
+	if j.number != 0 && j.number != j.meta.number {
+		return errors.New("the journal was replaced")
 	}
 	now, err := j.db.Now(ctx)
 	if err != nil {
@@ -73,7 +83,10 @@ func (j *Journal) Write(ctx context.Context, b *history.Batch) (err error) {
 			ON CONFLICT (writer, number) DO UPDATE SET started = excluded.started, ended = excluded.ended, holds = excluded.holds`,
 			writer, number, text(string(g.Kind)), micros(g.From), micros(g.To), g.Holds))
 	}
-	return j.db.Exec(ctx, list)
+	if err = j.db.Exec(ctx, list, true); errors.Is(err, ErrNoSpace) {
+		_, _ = j.Prune(ctx) // for the next attempt; err says more than its failure
+	}
+	return err
 }
 
 func compareIDs(a, b history.Hold) int {
@@ -95,12 +108,17 @@ func (j *Journal) Abandon(ctx context.Context, w history.Writer, a *history.Aban
 	if a.Replicas {
 		whose, writer = "writer >= $2", text(durablePrefix)
 	}
+	open := make(map[history.ID]bool, len(a.Except))
+	for id := range a.Except {
+		id.Owner, _ = splitOwner(id.Owner)
+		open[id] = true
+	}
 	var holds []history.Hold
 	query := fmt.Sprintf("SELECT lock_key, token, owner, started FROM {holds} WHERE span = %d AND started <= $1 AND detached = 0 AND %s", spanOpen, whose)
 	err := j.db.Query(ctx, j.sql(query, micros(a.Before), writer), func(scan Scan) error {
 		var started int64
 		h, err := scanID(scan, &started)
-		if !a.Except[history.ID{Key: h.Key, Token: h.Token, Owner: h.Owner}] {
+		if !open[history.ID{Key: h.Key, Token: h.Token, Owner: h.Owner}] {
 			h.Outcome, h.End = history.Unknown, timeOf(max(started, micros(a.LastSeen)))
 			holds = append(holds, h)
 		}
@@ -110,7 +128,7 @@ func (j *Journal) Abandon(ctx context.Context, w history.Writer, a *history.Aban
 		return err
 	}
 	for chunk := range slices.Chunk(holds, pruneStep) {
-		if err := j.db.Exec(ctx, j.endOpen(chunk)); err != nil {
+		if err := j.db.Exec(ctx, j.endOpen(chunk), false); err != nil {
 			return err
 		}
 	}
