@@ -56,6 +56,11 @@ func Run(ctx context.Context, cfg *Config, logs io.Writer, reload <-chan os.Sign
 		return err
 	}
 	defer func() { err = cmp.Or(err, d.closeStore()) }()
+	if d.node != nil && d.recorder != nil {
+		syncing, stopSyncing := context.WithCancel(ctx)
+		defer stopSyncing()
+		go d.recorder.keepSynced(syncing, d.node)
+	}
 	srv, err := server.New(d.api)
 	if err != nil {
 		return err

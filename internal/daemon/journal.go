@@ -96,6 +96,29 @@ func nameHolder(h *history.Hold) {
 	}
 }
 
+// sync waits until the node has caught up with the leader, and tells the recorder so.
+func (j *journal) sync(ctx context.Context, node *raftlock.Node) (upTo time.Time, err error) {
+	began := time.Now()
+	if upTo, err = node.SyncJournal(ctx); err == nil {
+		j.CaughtUp(began)
+	}
+	return upTo, err
+}
+
+// keepSynced lets those who read the journal directly tell an idle node from one that is cut off.
+func (j *journal) keepSynced(ctx context.Context, node *raftlock.Node) {
+	for tick := time.Tick(history.MaxHeartbeat / 2); ; {
+		select {
+		case <-tick:
+		case <-ctx.Done():
+			return
+		}
+		syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
+		_, _ = j.sync(syncCtx, node) // a failure shows as a gap
+		cancel()
+	}
+}
+
 // storeSink implements tracker.Sink.
 type storeSink struct {
 	journal *journal // or nil
@@ -125,14 +148,14 @@ func (s storeSink) Amend(h history.Hold) {
 // node may have missed.
 type raftReader struct {
 	node    *raftlock.Node
-	journal history.Reader
+	journal *journal
 	started time.Time
 }
 
 func (r raftReader) History(ctx context.Context, q history.Query) (history.Page, error) {
 	syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
-	upTo, behind := r.node.SyncJournal(syncCtx)
+	upTo, behind := r.journal.sync(syncCtx, r.node)
 	page, err := r.journal.History(ctx, q)
 	gap := history.Gap{Kind: history.GapOffline, From: cmp.Or(upTo, r.started), To: time.Now()}
 	if err == nil && behind != nil && q.After == "" && (q.Until.IsZero() || !q.Until.Before(gap.From)) {
