@@ -92,6 +92,9 @@ func (b *Backend) abandoned(rec Record, asOf time.Time) bool {
 	if err != nil || rec.Written.After(asOf) {
 		return false
 	}
+	if rec.Now.Before(asOf) { // also if it is unknown: asOf may be by a client's clock
+		asOf = rec.Now
+	}
 	b.stamp(&s, rec.Written)
 	return s.allEnded(func(t timer, extra time.Duration) bool {
 		return !b.opts.IgnoreStoreClock && t.Due != 0 && time.Unix(0, t.Due).Add(extra+b.opts.ClockSkew).Before(asOf)

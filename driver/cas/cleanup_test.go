@@ -1,6 +1,7 @@
 package cas_test
 
 import (
+	"context"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -83,6 +84,31 @@ func TestStepOfTheStoreClockSweepsNoLock(t *testing.T) {
 		acquire(t, s.open(t), "k", "a", time.Minute)
 		s.locked(func() { s.offset = time.Hour })
 		runOnce(t, s)
+		wantKeys(t, s, "k")
+	})
+}
+
+// undated has no time in its responses, as behind a proxy.
+type undated struct{ *conn }
+
+func (u undated) Get(ctx context.Context, key string) (cas.Record, error) {
+	rec, err := u.conn.Get(ctx, key)
+	rec.Now = time.Time{}
+	return rec, err
+}
+
+func TestClockOfAClientSweepsNoLock(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer()
+		s.offset = -time.Hour
+		acquire(t, s.open(t), "k", "a", 20*time.Minute)
+		for range 3 {
+			b := open(t, undated{&conn{server: s}}, cas.Options{})
+			release(t, b, acquire(t, b, "other", "a", time.Second))
+			_ = b.Close()
+			time.Sleep(5 * time.Minute)
+		}
 		wantKeys(t, s, "k")
 	})
 }

@@ -94,6 +94,7 @@ func (b *Backend) submit(ctx context.Context, name string, calls []*call) (*key,
 		b.cleaning = b.cleaning || b.tasks.Go(b.clean)
 	}
 	for _, c := range calls {
+		//lint:ignore fatcontext it is stored, not wrapped
 		c.ctx, c.made, c.done = ctx, b.now(), make(chan result, 1)
 		k.calls = append(k.calls, c)
 		if k.writing && k.view != nil && k.view.hasGrant(c.owner) {

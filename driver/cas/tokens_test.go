@@ -170,8 +170,10 @@ func TestNewKeysShareTheFloor(t *testing.T) {
 func TestUnknownFormatBlocksTheKey(t *testing.T) {
 	t.Parallel()
 	for _, key := range []string{"k", cas.FloorKey} {
-		for _, data := range []string{"", "text", `{"format":2,"incarnation":"A","last":5}`, `{"format":1}`,
-			`{"format":1,"incarnation":"A","grants":[{"owner":"a"}]}`} {
+		for _, data := range []string{
+			"", "text", `{"format":2,"incarnation":"A","last":5}`, `{"format":1}`,
+			`{"format":1,"incarnation":"A","grants":[{"owner":"a"}]}`,
+		} {
 			t.Run(key+" "+data, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					s := newServer()

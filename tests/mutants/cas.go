@@ -52,6 +52,13 @@ var casMutants = []mutant{
 		pkg:  "./driver/cas", test: "^TestDistantHolderOutlastsBusyClient$",
 	},
 	{
+		name: "cas/sweep-trusts-client-clock",
+		file: "driver/cas/cleanup.go",
+		old:  "asOf = rec.Now",
+		new:  "_ = rec.Now",
+		pkg:  "./driver/cas", test: "^TestClockOfAClientSweepsNoLock$",
+	},
+	{
 		name: "cas/sweep-trusts-clock-step",
 		file: "driver/cas/tokens.go",
 		old:  "b.sweep(time.UnixMicro(lastSweep))",
