@@ -356,6 +356,10 @@ func (j stalledJournal) Write(context.Context, *history.Batch) error { return j.
 func (stalledJournal) Prune(context.Context) (bool, error)           { return false, nil }
 func (stalledJournal) Close() error                                  { return nil }
 
+func (stalledJournal) Resume(context.Context, string) (history.Progress, error) {
+	return history.Progress{}, nil
+}
+
 func init() {
 	history.Register(func(url string, _ func(string) (string, bool)) (*history.Location, error) {
 		step, fault, _ := strings.Cut(strings.TrimPrefix(url, "stalled://"), "/")
