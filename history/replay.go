@@ -23,6 +23,7 @@ type replay struct {
 type jump struct {
 	from, to Position
 	open     []Hold
+	first    bool // the log begins there, so nothing was missed
 }
 
 // includes reports whether a log that has reached p contains the entry.
@@ -86,6 +87,18 @@ func (r *Recorder) Apply(pos Position, holds []Hold) {
 		default:
 			r.buf.end(&h)
 		}
+	}
+}
+
+// Begin records that a new log begins at pos, without holds. If the journal has open holds
+// of an earlier log, they end as [Unknown]. Call it before Apply for that entry.
+func (r *Recorder) Begin(pos Position) {
+	if !r.lock() {
+		return
+	}
+	defer r.unlock()
+	if r.log.jump == nil {
+		r.log.jump = &jump{to: pos, first: true}
 	}
 }
 

@@ -256,6 +256,10 @@ func (s *sender) addJump(j *jump, open map[ID]bool) []Run {
 	hasLog := j.to.Index > 0
 	abandon := &Abandonment{Before: j.to.Time, LastSeen: cmp.Or(j.from.Time, s.stored.Run.To), Except: open, Replicas: hasLog}
 	s.steps = append(s.steps, step{abandon: abandon})
+	if j.first && j.from.Time.IsZero() {
+		abandon.LastSeen = j.to.Time
+		return nil
+	}
 	if !hasLog && j.from.Index == 0 {
 		return nil
 	}

@@ -17,6 +17,7 @@ import (
 // and documents the methods. None may block. After a restart, entries are repeated with
 // the same times: those of the leader that appended them.
 type Journal interface {
+	Begin(pos history.Position)
 	Apply(pos history.Position, holds []history.Hold)
 	Restore(pos history.Position, open []history.Hold)
 	Amend(h history.Hold)
@@ -62,7 +63,11 @@ func (r *holdRecorder) apply(m *state.Machine, l *raft.Log, e *state.Entry) stat
 	if r.journal == nil {
 		return outcome
 	}
-	r.journal.Apply(history.Position{Index: l.Index, Time: r.latest}, changes.Holds)
+	pos := history.Position{Index: l.Index, Time: r.latest}
+	if changes.First {
+		r.journal.Begin(pos)
+	}
+	r.journal.Apply(pos, changes.Holds)
 	for _, h := range changes.Amendments {
 		r.journal.Amend(h)
 	}

@@ -20,6 +20,8 @@ type listJournal struct {
 	gaps     []history.Gap
 }
 
+func (*listJournal) Begin(history.Position) {}
+
 func (j *listJournal) Apply(_ history.Position, holds []history.Hold) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

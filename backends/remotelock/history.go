@@ -22,6 +22,8 @@ const (
 	historyGrace = time.Second
 	// historyPatience is how long the other nodes may take if one has answered.
 	historyPatience = 3 * time.Second
+	// maxRechecks bounds the further queries for one page.
+	maxRechecks = 32
 )
 
 var _ history.Reader = (*Backend)(nil)
@@ -42,19 +44,34 @@ func (b *Backend) History(ctx context.Context, q history.Query) (history.Page, e
 	case err == nil && !mayMissHolds(page), contextError(ctx) != nil,
 		errors.Is(err, driver.ErrInvalid), errors.Is(err, ErrPermissionDenied), errors.Is(err, ErrRateLimited):
 		return page, err
-	case err == nil:
-		ctx, cancel := context.WithTimeout(ctx, historyPatience)
-		defer cancel()
-		return mergePages(append([]history.Page{page}, b.queryNodes(ctx, q, current.addr)...), q.Limit), nil
 	}
+	var answers []answer
 	skip := current.addr
-	if errors.As(err, new(*driver.UnreachableError)) { // a new connection may work
+	if err == nil {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, historyPatience)
+		defer cancel()
+		answers = []answer{{current, page}}
+	} else if errors.As(err, new(*driver.UnreachableError)) { // a new connection may work
 		skip = ""
 	}
-	if pages := b.queryNodes(ctx, q, skip); len(pages) > 0 {
-		return mergePages(pages, q.Limit), nil
+	probes := b.nodes.probeAll(ctx, historyGrace)
+	defer closeExcept(probes, nil)
+	probes = slices.DeleteFunc(slices.Clone(probes), func(p probe) bool { return p.addr == skip || b.nodes.rejectForeign(p).err != nil })
+	if answers = append(answers, b.queryNodes(ctx, probes, q)...); len(answers) == 0 {
+		return history.Page{}, err
 	}
-	return history.Page{}, err
+	merged := mergePages(apiconv.Map(answers, func(a answer) history.Page { return a.page }), q.Limit)
+	if len(answers) > 1 && (q.Lost || !q.Since.IsZero()) {
+		b.recheck(ctx, q, answers, &merged)
+	}
+	return merged, nil
+}
+
+// answer is one node's page.
+type answer struct {
+	node *node
+	page history.Page
 }
 
 // mayMissHolds ignores counted holds, which no node lists.
@@ -62,29 +79,52 @@ func mayMissHolds(p history.Page) bool {
 	return !p.Complete || slices.ContainsFunc(p.Gaps, func(g history.Gap) bool { return g.Kind != history.GapCounted })
 }
 
-// queryNodes returns the pages of the nodes that answer, except the one at the address skip.
-func (b *Backend) queryNodes(ctx context.Context, q history.Query, skip string) (pages []history.Page) {
-	probes := b.nodes.probeAll(ctx, historyGrace)
-	defer closeExcept(probes, nil)
+// queryNodes leaves out the nodes that fail.
+func (b *Backend) queryNodes(ctx context.Context, probes []probe, q history.Query) []answer {
 	slices.SortFunc(probes, func(p, q probe) int { return cmp.Compare(p.addr, q.addr) })
-	results := make([]*history.Page, len(probes))
+	answers := make([]answer, len(probes))
 	var calls sync.WaitGroup
 	for i, p := range probes {
-		if p.addr != skip && b.nodes.rejectForeign(p).err == nil {
-			calls.Go(func() {
-				if page, err := b.queryNode(ctx, p.node, q); err == nil {
-					results[i] = &page
-				}
-			})
-		}
+		calls.Go(func() {
+			if page, err := b.queryNode(ctx, p.node, q); err == nil {
+				answers[i] = answer{p.node, page}
+			}
+		})
 	}
 	calls.Wait()
-	for _, page := range results {
-		if page != nil {
-			pages = append(pages, *page)
+	return slices.DeleteFunc(answers, func(a answer) bool { return a.node == nil })
+}
+
+// recheck corrects a page whose query depends on how or when holds ended. One node may lack
+// the end of a hold that another has left out because of that end. If the other cannot
+// be asked, the page keeps the gaps of the first.
+func (b *Backend) recheck(ctx context.Context, q history.Query, answers []answer, merged *history.Page) {
+	left := maxRechecks
+	for i := range merged.Holds {
+		h, doubtful := &merged.Holds[i], false
+		for _, a := range answers {
+			if endWasSeen(*h) || indexOf(a.page, *h) >= 0 {
+				continue
+			}
+			if left--; left < 0 {
+				doubtful = true
+				continue
+			}
+			page, err := b.queryNode(ctx, a.node, history.Query{Key: h.Key, Holder: h.Owner, Since: h.Start})
+			if found := indexOf(page, *h); found >= 0 {
+				*h = mergeHolds(*h, page.Holds[found])
+			}
+			doubtful = doubtful || err != nil
+		}
+		for _, a := range answers {
+			if doubtful && !endWasSeen(*h) && indexOf(a.page, *h) >= 0 {
+				merged.Gaps = tidyGaps(slices.Concat(merged.Gaps, a.page.Gaps))
+			}
 		}
 	}
-	return pages
+	merged.Holds = slices.DeleteFunc(merged.Holds, func(h history.Hold) bool {
+		return q.Lost && !h.Abnormal() || !h.End.IsZero() && h.End.Before(q.Since)
+	})
 }
 
 func (b *Backend) queryNode(ctx context.Context, n *node, q history.Query) (history.Page, error) {

@@ -42,8 +42,7 @@ func mergePages(pages []history.Page, limit int) history.Page {
 			merged.Gaps = slices.Concat(merged.Gaps, p.Gaps)
 		}
 	}
-	slices.SortStableFunc(merged.Gaps, func(a, b history.Gap) int { return b.To.Compare(a.To) })
-	merged.Gaps = slices.CompactFunc(merged.Gaps, func(a, b history.Gap) bool { return a.Kind == b.Kind && sameSpan(a, b) })
+	merged.Gaps = tidyGaps(merged.Gaps)
 	if last != nil {
 		merged.Next = history.Cursor(*last)
 		merged.Gaps = slices.DeleteFunc(merged.Gaps, func(g history.Gap) bool { return g.To.Before(last.Start) })
@@ -62,6 +61,15 @@ func certainty(h history.Hold) int {
 		return 2
 	}
 	return map[history.Outcome]int{history.Unknown: 1, history.Released: 3, history.Lost: 4, history.Expired: 5, history.Forced: 6}[h.Outcome]
+}
+
+func endWasSeen(h history.Hold) bool {
+	return !h.Presumed && h.Outcome != history.Held && h.Outcome != history.Unknown
+}
+
+// indexOf returns where a page has a record of the same hold, or -1.
+func indexOf(p history.Page, h history.Hold) int {
+	return slices.IndexFunc(p.Holds, func(o history.Hold) bool { return o.Token == h.Token && o.Key == h.Key && o.Owner == h.Owner })
 }
 
 func mergeHolds(a, b history.Hold) history.Hold {
@@ -98,6 +106,14 @@ func commonGaps(these, those []history.Gap) (common []history.Gap) {
 		}
 	}
 	return common
+}
+
+// tidyGaps sorts gaps, the latest first, and removes repetitions.
+func tidyGaps(gaps []history.Gap) []history.Gap {
+	slices.SortFunc(gaps, func(a, b history.Gap) int {
+		return cmp.Or(b.To.Compare(a.To), b.From.Compare(a.From), cmp.Compare(a.Kind, b.Kind))
+	})
+	return slices.CompactFunc(gaps, func(a, b history.Gap) bool { return a.Kind == b.Kind && sameSpan(a, b) })
 }
 
 func sameSpan(a, b history.Gap) bool { return a.From.Equal(b.From) && a.To.Equal(b.To) }

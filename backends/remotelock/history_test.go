@@ -24,12 +24,18 @@ import (
 // fixedJournal pages through holds that are in order.
 type fixedJournal struct {
 	history.Page
-	err error
+	err      error
+	keysFail bool // queries for one key fail
 }
 
 func (j fixedJournal) History(_ context.Context, q history.Query) (history.Page, error) {
 	page := j.Page
-	page.Holds = slices.Clone(page.Holds)
+	if j.keysFail && q.Key != "" {
+		return history.Page{}, errors.New("busy")
+	}
+	page.Holds = slices.DeleteFunc(slices.Clone(page.Holds), func(h history.Hold) bool {
+		return q.Lost && !h.Abnormal() || !h.End.IsZero() && h.End.Before(q.Since)
+	})
 	if after, err := history.ParseCursor(q.After); err == nil {
 		page.Holds = slices.DeleteFunc(page.Holds, func(h history.Hold) bool { return !h.Start.Before(after.Start) })
 	}
@@ -109,6 +115,37 @@ func TestHistoryOfSeveralNodes(t *testing.T) {
 			if want := "9 held, 8 released, 5 forced, 4 released, 2 expired, 1 released; " + wantGaps; got != want {
 				t.Errorf("limit %d: got %s, want %s", limit, got, want)
 			}
+		}
+	}
+}
+
+// One node has missed the end of a hold. The other has it, and so finds no match.
+func TestHistoryDropsWhatAnotherNodeDisproves(t *testing.T) {
+	t.Parallel()
+	hold := func(outcome history.Outcome, end time.Time, presumed bool) []history.Hold {
+		return []history.Hold{{Key: "k", Token: 1, Start: second(1), End: end, Outcome: outcome, Presumed: presumed}}
+	}
+	before, offline := history.Gap{Kind: history.GapBefore, To: second(0)}, history.Gap{Kind: history.GapOffline, From: second(2), To: second(9)}
+	released, at5 := hold(history.Released, second(3), false), history.Query{Since: second(5), Until: second(5)}
+	for name, tt := range map[string]struct {
+		stale, other []history.Hold
+		q            history.Query
+		keysFail     bool
+		holds        int
+		staleGap     bool
+	}{
+		"presumed expiry":       {stale: hold(history.Expired, second(7), true), other: released, q: history.Query{Lost: true}},
+		"unknown end":           {stale: hold(history.Unknown, second(7), false), other: released, q: at5},
+		"held":                  {stale: hold(history.Held, time.Time{}, false), other: released, q: at5},
+		"not known to the rest": {stale: hold(history.Expired, second(7), true), q: history.Query{Lost: true}, holds: 1},
+		"cannot be checked":     {stale: hold(history.Held, time.Time{}, false), other: released, q: at5, keysFail: true, holds: 1, staleGap: true},
+	} {
+		page, err := withJournals(t,
+			fixedJournal{Page: history.Page{Holds: tt.stale, Gaps: []history.Gap{offline, before}, Complete: true}},
+			fixedJournal{Page: history.Page{Holds: tt.other, Gaps: []history.Gap{before}, Complete: true}, keysFail: tt.keysFail},
+		).History(t.Context(), tt.q)
+		if err != nil || len(page.Holds) != tt.holds || slices.Contains(page.Gaps, offline) != tt.staleGap {
+			t.Errorf("%s: got %+v, %v", name, page, err)
 		}
 	}
 }

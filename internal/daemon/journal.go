@@ -34,6 +34,7 @@ type journal struct {
 // openJournal starts the recorder, which opens the journal in the background. nodeID is
 // empty over another store.
 func (d *daemon) openJournal(nodeID string) *journal {
+	d.restoreJournalMode()
 	log, warnings := d.api.Logger, policy.NewBucket(1.0/60, 1)
 	j := &journal{Recorder: history.NewRecorder(d.journal, &history.Options{
 		Name: nodeID, Complete: nodeID != "",

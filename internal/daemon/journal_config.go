@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"os"
 	"path/filepath"
 
 	"github.com/go-dlm/dlm/dlmurl"
@@ -43,6 +44,19 @@ func (c *Config) defaultJournal(env dlmurl.Env) (*history.Location, error) {
 		file = filepath.Join(filepath.Dir(dir), fmt.Sprintf("history-%.4x.db", sha256.Sum256([]byte(c.listener()+" "+c.store.String()))))
 	}
 	return history.Parse((&url.URL{Scheme: "sqlite", Path: filepath.ToSlash(file)}).String(), env)
+}
+
+// restoreJournalMode makes the default journal private again. Kubernetes opens all files of
+// a volume to the pod's fsGroup at each mount, and the journal refuses such a file.
+func (c *Config) restoreJournalMode() {
+	if c.journalURL != "" {
+		return
+	}
+	for _, suffix := range []string{"", "-wal", "-shm"} {
+		if info, err := os.Lstat(c.journal.File + suffix); err == nil && info.Mode().IsRegular() && info.Mode()&0o020 != 0 {
+			_ = os.Chmod(c.journal.File+suffix, 0o600) // the journal reports a mode that stays wrong
+		}
+	}
 }
 
 func (c *Config) journalWarnings() []string {

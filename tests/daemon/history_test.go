@@ -2,6 +2,7 @@ package daemon_test
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -9,7 +10,11 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
+	"github.com/go-dlm/dlm/backends/remotelock"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/history"
 	"github.com/go-dlm/dlm/internal/daemon/daemontest"
 	"github.com/go-dlm/dlm/tests/servers"
 )
@@ -75,12 +80,17 @@ func TestHistorySurvivesRestartAndFailover(t *testing.T) {
 	leader, follower, other := hosts[i], hosts[(i+1)%3], hosts[(i+2)%3]
 	leader.stderr.Await(t, `key=killed holder=cron@\S+ client=anonymous token=\d+ outcome=expired`)
 	leader.stderr.Await(t, `key=forced .* outcome=forced forced-by="127.0.0.1 \(ann@`)
-	follower.kill().start(peersFlag(hosts...), stableLeader).ready()
+	for _, file := range follower.kill().files("history.db*") {
+		must(t, os.Chmod(file, 0o660)) // as Kubernetes does for an fsGroup
+	}
+	follower.start(peersFlag(hosts...), stableLeader).ready()
 	leader.stop()
 	other.ready()
 	leader.start(peersFlag(hosts...), stableLeader)
 	for _, h := range hosts {
-		h.ready()
+		if h.ready(); strings.Contains(h.stderr.String(), "cannot write the history") {
+			t.Errorf("%s cannot write its journal", h.name)
+		}
 		holds, got := historyAt(t, hostsURL(h))
 		if got != want {
 			t.Errorf("%s has %s, want %s", h.name, got, want)
@@ -92,6 +102,15 @@ func TestHistorySurvivesRestartAndFailover(t *testing.T) {
 	if count := expiries(); count != 0 {
 		t.Errorf("the replay of the log counted %v expiries", count)
 	}
+
+	// A node that returns without a leader does not vouch for the time when it was down.
+	leader.stop()
+	cli(t, hostsURL(follower, other))("run", "missed", "--", "true").wait(0)
+	missed := time.Now().Format(time.RFC3339Nano)
+	follower.kill()
+	other.kill()
+	leader.start(peersFlag(hosts...), stableLeader)
+	cli(t, hostsURL(leader))("history", "--json", "--at", missed, "missed").wait(0, `"holds":[]`, `"kind":"offline"`)
 }
 
 func TestHistoryOverAnotherStore(t *testing.T) {
@@ -182,5 +201,43 @@ func TestJournalSetting(t *testing.T) {
 	run("history").wait(64, "journal is off")
 	if files, _ := filepath.Glob(filepath.Join(dir, "history*")); len(files) > 0 || n.metric(`dlm_server_holds_total{outcome="released"}`) != 1 {
 		t.Errorf("without a journal there are the files %q, or the release was not counted", files)
+	}
+}
+
+func TestNewClusterEndsTheHoldsOfItsPredecessor(t *testing.T) {
+	t.Parallel()
+	journal := filepath.Join(t.TempDir(), "history.db")
+	old := serve(t, "--journal", journal).ready()
+	cli(t, urlOf(old))("acquire", "--label=old", "--ttl=1h", "k").wait(0)
+	old.signal(syscall.SIGTERM).wait(0)
+	if _, got := historyAt(t, urlOf(serve(t, "--journal", journal).ready())); got != "[k old unknown]" {
+		t.Errorf("the history is %s", got)
+	}
+}
+
+// The journal takes an owner with and without its client for one hold.
+func TestOnlyTheHolderAmendsItsRecord(t *testing.T) {
+	t.Parallel()
+	n := serve(t, "--clients-file", daemontest.File(t, daemontest.Client("ops", `prefixes: [""]`)+daemontest.Client("other", `prefixes: [""]`))).ready()
+	holder, other := dial(t, &remotelock.Options{Token: "ops"}, n.addr), dial(t, &remotelock.Options{Token: "other"}, n.addr)
+	for _, key := range []string{"written", "buffered"} {
+		lease, err := holder.Acquire(t.Context(), driver.Request{Key: key, Owner: "job/RANDOM", TTL: time.Hour, Limit: 1})
+		must(t, err)
+		if key == "written" {
+			_, err = holder.History(t.Context(), history.Query{})
+			must(t, err)
+		}
+		for _, owner := range []string{"job/RANDOM", "job/RANDOM@ops"} {
+			must(t, other.ReportHold(t.Context(), history.Hold{Key: key, Owner: owner, Token: lease.Token, ExitStatus: new(9), Reason: "no", Planned: true}))
+		}
+		_, err = holder.History(t.Context(), history.Query{})
+		must(t, errors.Join(err, holder.ReportHold(t.Context(), history.Hold{Key: key, Owner: lease.Owner, Token: lease.Token, ExitStatus: new(3)})))
+		page, err := holder.History(t.Context(), history.Query{Key: key})
+		if err != nil || len(page.Holds) != 1 {
+			t.Fatalf("got %+v, %v", page, err)
+		}
+		if h := page.Holds[0]; h.Owner != lease.Owner || h.ExitStatus == nil || *h.ExitStatus != 3 || h.Reason != "" || h.Planned {
+			t.Errorf("recorded %+v", h)
+		}
 	}
 }

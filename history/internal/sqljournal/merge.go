@@ -63,16 +63,22 @@ var columns = []struct{ name, kind, merge string }{
 	{"writer", "{bytes}", greater}, // whose heartbeat keeps it open
 }
 
+// otherClient matches records that name different clients of the daemon. One client's amendment
+// must not change the hold of another, whichever of the two is written first.
+const otherClient = "length(h.owner_suffix) > 0 AND length(excluded.owner_suffix) > 0 AND h.owner_suffix <> excluded.owner_suffix"
+
 func upsertSQL() string {
 	var names, values, merges []string
 	for i, c := range columns {
 		names, values = append(names, c.name), append(values, fmt.Sprintf("$%d", i+1))
 		if c.merge != identity {
-			merges = append(merges, c.name+" = "+strings.ReplaceAll(strings.ReplaceAll(c.merge, "old.", "h."), "@", c.name))
+			merge := fmt.Sprintf("@ = CASE WHEN old.state = %d AND %s THEN excluded.@ ELSE %s END", stateAmendment, otherClient, c.merge)
+			merges = append(merges, strings.ReplaceAll(strings.ReplaceAll(merge, "old.", "h."), "@", c.name))
 		}
 	}
 	return "INSERT INTO {holds} AS h (" + strings.Join(names, ", ") + ") VALUES (" + strings.Join(values, ", ") + ") " +
-		"ON CONFLICT (lock_key, token, owner) DO UPDATE SET " + strings.Join(merges, ", ")
+		"ON CONFLICT (lock_key, token, owner) DO UPDATE SET " + strings.Join(merges, ", ") +
+		fmt.Sprintf(" WHERE NOT (excluded.state = %d AND %s)", stateAmendment, otherClient)
 }
 
 // rowOf returns the values of the columns.

@@ -17,6 +17,8 @@ type Changes struct {
 	Amendments []history.Hold
 	// Paused is the length of a pause for another cluster's leases that the entry began.
 	Paused time.Duration
+	// First is set for the entry that initialized the cluster.
+	First bool
 }
 
 // holdLog turns the changes of the table into records. Nothing in it affects the
@@ -48,9 +50,10 @@ func (m *Machine) RecordHolds(index, term uint64, e *Entry, wall time.Time) (Out
 		m.holds = &holdLog{machine: m, starts: make(map[int64]holdStart), unconfirmed: make(map[int64]bool), planned: make(map[int64]bool)}
 		m.table.OnExpiry = m.holds.expired
 	}
-	l, pausedUntil := m.holds, m.pausedUntil
+	l, pausedUntil, lastToken := m.holds, m.pausedUntil, m.table.LastToken
 	l.wall, l.changes = wall, Changes{Holds: reuse(l.changes.Holds), Amendments: reuse(l.changes.Amendments)}
 	outcome := m.Apply(index, term, e)
+	l.changes.First = lastToken == 0 && m.table.LastToken != 0
 	if m.pausedUntil > pausedUntil {
 		l.changes.Paused = m.pausedUntil - m.now
 	}
