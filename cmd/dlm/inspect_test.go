@@ -302,7 +302,7 @@ func TestInspectStoreUnusable(t *testing.T) {
 func TestVersion(t *testing.T) {
 	t.Parallel()
 	if out := ok(t, "", "version"); !strings.HasPrefix(out, "dlm ") || !strings.Contains(out, "; stores: consul, consuls, ") ||
-		!strings.Contains(out, ", etcd, etcds, postgres, ") || !strings.Contains(out, ", sqlite, ") || !strings.HasSuffix(out, ", zk, zks\n") {
+		!strings.Contains(out, ", etcd, etcds, kubernetes, mariadb, mysql, postgres, ") || !strings.Contains(out, ", sqlite, ") || !strings.HasSuffix(out, ", zk, zks\n") {
 		t.Errorf("got %q", out)
 	}
 	var v versionJSON

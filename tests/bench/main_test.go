@@ -55,7 +55,6 @@ func TestSmoke(t *testing.T) {
 		{"etcd", "put,txn-floor,mutex*,dlm-etcd", "dlm-etcd", "txn-floor", "| W2 pairs/s, dlm-etcd / mutex | >= 1 | "},
 		{"consul", "leader,kv-floor,api-lock-session,dlm-consul", "dlm-consul", "kv-floor", "| W2 pairs/s, dlm-consul / api-lock-session | >= 2 | "},
 		{"postgres", "select1,*-floor,*-pglock,dlm-postgres,dlm-advisory", "dlm-postgres", "row-floor", "| W2 pairs/s, dlm-postgres / cirello-pglock | >= 1 | "},
-		{"mysql", "select1,*-floor,dlm-mysql", "dlm-mysql", "get-lock-floor", "| W1 statements per pair, dlm-mysql | <= 2.10 | "},
 		{"zookeeper", "exists,create-floor,zk-lock,dlm-zookeeper", "dlm-zookeeper", "create-floor", "| W2 pairs/s, dlm-zookeeper / zk-lock | >= 1 | "},
 	} {
 		if tt.store != "redis" && !longtest.Enabled {

@@ -4,9 +4,9 @@ var mysqlMutants = []mutant{
 	{
 		name: "mysql/uncommitted-write-counts",
 		file: "backends/mysqllock/guard.go",
-		old:  "if !inTransaction(c) {\n\t\tr, err := execute(ctx, c, st.head+g.failIfAny+st.tail, st.write)",
-		new:  "if inTransaction(c) || true {\n\t\tr, err := execute(ctx, c, st.head+failIf(isReadOnly)+st.tail, st.write)",
-		pkg:  "./tests/mysqllock", test: "^TestMariaDB$/^OpenTransaction$",
+		old:  "g.failIfAny = failIf(isReadOnly, isManualCommit, ",
+		new:  "g.failIfAny = failIf(isReadOnly, ",
+		pkg:  "./tests/mysqllock", test: "^TestMariaDB$/^Settings$/^autocommit$",
 	},
 	{
 		name: "mysql/administrator-writes-to-a-demoted-primary",
