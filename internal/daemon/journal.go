@@ -107,16 +107,27 @@ func (j *journal) sync(ctx context.Context, node *raftlock.Node) (upTo time.Time
 }
 
 // keepSynced lets those who read the journal directly tell an idle node from one that is cut off.
+// A sync commits an entry, so it is repeated only after the node has lost its leader.
 func (j *journal) keepSynced(ctx context.Context, node *raftlock.Node) {
+	var syncedTerm uint64
 	for tick := time.Tick(history.MaxHeartbeat / 2); ; {
 		select {
 		case <-tick:
 		case <-ctx.Done():
 			return
 		}
-		syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
-		_, _ = j.sync(syncCtx, node) // a failure shows as a gap
-		cancel()
+		switch stats := node.Stats(); {
+		case !stats.HasLeader:
+			syncedTerm = 0
+		case stats.Term == syncedTerm:
+			j.CaughtUp(time.Now().Add(-syncTimeout)) // a node notices late that it is cut off
+		default:
+			syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
+			if _, err := j.sync(syncCtx, node); err == nil { // a failure shows as a gap
+				syncedTerm = stats.Term
+			}
+			cancel()
+		}
 	}
 }
 
