@@ -63,7 +63,7 @@ func (g *guard) run(ctx context.Context, c *sql.Conn, st statement) (result, err
 			return r, err
 		}
 	}
-	row, err := queryRow(ctx, c, "SELECT "+strings.Join([]string{isReadOnly, isManualCommit, isChained, g.isStatementLog}, ", ")+" LIMIT 1")
+	row, err := queryRow(ctx, c, "SELECT "+strings.Join([]string{isReadOnly, isManualCommit, isChained, g.isStatementLog}, ", ")+" LIMIT 1"+toPrimary)
 	if err != nil {
 		return result{}, storeerr.NotApplied(classify(ctx, err))
 	}

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
 // SchemaVersion is the version of the table that this package uses.
@@ -133,15 +135,15 @@ func (s *store) verifyTable(ctx context.Context) error {
 	if before, after, ok := strings.Cut(name, "."); ok {
 		database, name = "'"+before+"'", after
 	}
-	tables, err := s.query(ctx, "SELECT ENGINE, TABLE_COMMENT FROM information_schema.TABLES WHERE TABLE_SCHEMA = "+database+
-		" AND TABLE_NAME = '"+name+"' LIMIT 1")
+	rows, err := s.query(ctx, "SELECT (SELECT CONCAT_WS(' ', ENGINE, TABLE_COMMENT) FROM information_schema.TABLES WHERE TABLE_SCHEMA = "+
+		database+" AND TABLE_NAME = '"+name+"' LIMIT 1) LIMIT 1"+toPrimary)
 	if err != nil {
 		return err
 	}
-	var engine, comment string
-	if len(tables) > 0 {
-		engine, comment = tables[0][0], tables[0][1]
+	if len(rows) == 0 || rows[0][0] == "" {
+		return storeerr.NotApplied(fmt.Errorf("%s: information_schema does not list %s; a proxy may have asked a lagging replica", pkg, s.table))
 	}
+	engine, comment, _ := strings.Cut(rows[0][0], " ")
 	number, ours := strings.CutPrefix(comment, commentPrefix)
 	switch version, _ := strconv.Atoi(number); {
 	case !ours || version < 1:

@@ -55,15 +55,17 @@ func parseURL(text string, env dlmurl.Env) (*dlmurl.Store, error) {
 }
 
 var (
-	dsnParts = regexp.MustCompile(`(?s)^(?:(.*)@)?(tcp[46]?|unix)\(([^()@]*)\)/([^?@]*)(?:\?(.*))?$`)
-	dsnHost  = regexp.MustCompile(`^[\w.:\[\]-]*$`)
+	dsnAddress = regexp.MustCompile(`(^|@)\w+\(`)
+	dsnParts   = regexp.MustCompile(`(?s)^(?:(.*)@)?(?:(tcp[46]?|unix)(?:\(([^()@]*)\))?)?/([^?@]*)(?:\?(.*))?$`)
+	dsnHost    = regexp.MustCompile(`^[\w.:\[\]-]*$`)
 )
 
 // dsnToURL rewrites the driver's DSN, whose user and password are not percent-encoded.
 // It returns a URL unchanged.
 func dsnToURL(text string) (string, error) {
 	dsn := strings.TrimPrefix(strings.TrimPrefix(text, "mysql://"), "mariadb://")
-	if !setting.IsMySQLDSN(dsn) {
+	// After a scheme, only an address in parentheses tells a DSN from a URL.
+	if !setting.IsMySQLDSN(dsn) || dsn != text && !dsnAddress.MatchString(dsn) {
 		return text, nil
 	}
 	parts := dsnParts.FindStringSubmatch(dsn)
@@ -72,7 +74,9 @@ func dsnToURL(text string) (string, error) {
 	}
 	host, query := parts[3], parts[5]
 	if parts[2] == "unix" {
-		host, query = "", "socket="+url.QueryEscape(host)+"&"+query
+		host, query = "", "socket="+url.QueryEscape(cmp.Or(host, "/tmp/mysql.sock"))+"&"+query
+	} else if host == "" || host[0] == ':' {
+		host = "127.0.0.1" + host // as in the driver
 	}
 	name, password, hasPassword := strings.Cut(parts[1], ":")
 	user := url.User(name)
@@ -187,7 +191,7 @@ var paramName = regexp.MustCompile(`^\w+$`)
 // takeDriverParams passes all remaining parameters to the driver, which sends those that
 // it does not know to the server as session variables.
 func takeDriverParams(u *storeurl.URL) *mysql.Config {
-	config, dsn := mysql.NewConfig(), "/?autocommit=1"
+	config, dsn := mysql.NewConfig(), "/?"
 	for _, name := range slices.Sorted(maps.Keys(u.Params)) {
 		value, _ := u.Take(name)
 		if !paramName.MatchString(name) || name == "strict" { // the driver panics on this one
@@ -205,9 +209,12 @@ func takeDriverParams(u *storeurl.URL) *mysql.Config {
 		}
 		config = parsed
 	}
-	if config.Params == nil {
-		config.Params = map[string]string{"autocommit": "1"}
+	// The server goes on with a statement whose client has given up, and each retry would add one.
+	params := map[string]string{"autocommit": "1", "innodb_lock_wait_timeout": "5", "lock_wait_timeout": "5"}
+	for name, value := range config.Params {
+		params[strings.ToLower(name)] = value
 	}
+	config.Params = params
 	config.Logger, config.RejectReadOnly, config.AllowAllFiles = &mysql.NopLogger{}, false, false
 	return config
 }

@@ -30,6 +30,12 @@ func TestURLAddress(t *testing.T) {
 		"tcp(h:1)/db":                              "  tcp h:1 db",
 		"mysql://u:p@tcp(h:1)/db?parseTime=true":   "u p tcp h:1 db",
 		"mariadb://u:p@tcp([::1]:1)/db":            "u p tcp [::1]:1 db",
+		"u:p@/db":                                  "u p tcp 127.0.0.1:3306 db",
+		"u:p@tcp/db":                               "u p tcp 127.0.0.1:3306 db",
+		"u:/p@tcp()/db":                            "u /p tcp 127.0.0.1:3306 db",
+		"mysql://u:p@tcp(:1)/db":                   "u p tcp 127.0.0.1:1 db",
+		"u:p@unix/db":                              "u p unix /tmp/mysql.sock db",
+		"mysql://u:p@tcp/db":                       "u p tcp tcp:3306 db",
 		"mysql:p@tcp(h)/db":                        "mysql p tcp h:3306 db",
 		"Redis:p@tcp(h)/db":                        "Redis p tcp h:3306 db",
 		"u:a://b@c/%41?#(d)@tcp(h)/db":             "u a://b@c/%41?#(d) tcp h:3306 db",
@@ -49,9 +55,9 @@ func TestURLAddress(t *testing.T) {
 
 func TestURLParameters(t *testing.T) {
 	m := parse(t, "mysql://h/db?table=a.b&prefix=p&liveness_window=1s&poll_interval=2s&clock_skew=3s&server_clock=false&"+
-		"allow_multi_primary=true&pool_max_conns=4&create_schema=true&timeout=5s&time_zone=%27%2B01:00%27&AUTOCOMMIT=0", noEnv)
+		"allow_multi_primary=true&pool_max_conns=4&create_schema=true&timeout=5s&time_zone=%27%2B01:00%27&AUTOCOMMIT=0&LOCK_WAIT_TIMEOUT=9", noEnv)
 	got := fmt.Sprint(m.opts, m.poolSize, m.create, m.config.Timeout, m.config.Params)
-	if want := "{a.b p 1s 2s 3s true true} 4 true 5s map[autocommit:1 time_zone:'+01:00']"; got != want {
+	if want := "{a.b p 1s 2s 3s true true} 4 true 5s map[autocommit:1 innodb_lock_wait_timeout:5 lock_wait_timeout:9 time_zone:'+01:00']"; got != want {
 		t.Errorf("%s, want %s", got, want)
 	}
 	for params, want := range map[string]string{
@@ -99,7 +105,6 @@ func TestBadURLs(t *testing.T) {
 		"u:S3CRET@tcp(h":                              "malformed DSN",
 		"u:S3CRET@tcp(h)":                             "malformed DSN",
 		"u:S3CRET@tcp(h)/":                            "database is missing",
-		"u:S3CRET@tcp()/db":                           "host is missing",
 		"u:S3CRET@tcp(h:S3CRET)/db":                   "not a URL",
 		"u:x@tcp(h)/S3CRET@tcp(h":                     "malformed DSN",
 		"u:a://S3CRET@tcp(h)/db?password=S3CRET":      "given twice",
@@ -113,8 +118,8 @@ func TestBadURLs(t *testing.T) {
 }
 
 func TestRedactDSN(t *testing.T) {
-	for _, text := range []string{"u:S3CRET@tcp(h)/db", "mysql://u:S3CRET@tcp(h)/db", "u:S3CRET://S3CRET@S3CRET@unix(/s)/db"} {
-		if got := dlmurl.Redact(text); strings.Contains(got, "S3CRET") || !strings.HasSuffix(got, ")/db") {
+	for _, text := range []string{"u:S3CRET@tcp(h)/db", "mysql://u:S3CRET@tcp(h)/db", "u:S3CRET@/db", "u:S3CRET://S3CRET@S3CRET@unix(/s)/db"} {
+		if got := dlmurl.Redact(text); strings.Contains(got, "S3CRET") || !strings.HasSuffix(got, "/db") {
 			t.Errorf("%s is redacted as %s", text, got)
 		}
 	}

@@ -1,14 +1,19 @@
 package setting
 
-import "regexp"
-
-var (
-	dsnAddress = regexp.MustCompile(`(^|@)(tcp[46]?|unix)\(`)
-	urlScheme  = regexp.MustCompile(`^[a-zA-Z][a-zA-Z0-9+.-]*://`)
+import (
+	"regexp"
+	"strings"
 )
 
-// IsMySQLDSN reports whether text is meant as USER:PASSWORD@tcp(HOST)/DATABASE, or the
-// same with unix(PATH), and has no scheme in front.
+var (
+	dsnAddress   = regexp.MustCompile(`(^|@)(tcp[46]?|unix)\(`)
+	dsnNoAddress = regexp.MustCompile(`@(tcp[46]?|unix)?/`)
+	urlStart     = regexp.MustCompile(`^[a-zA-Z][a-zA-Z0-9+.-]*://?`)
+)
+
+// IsMySQLDSN reports whether text is meant as USER:PASSWORD@tcp(HOST)/DATABASE, the same
+// with unix(PATH), or the same without an address. It has no scheme in front.
 func IsMySQLDSN(text string) bool {
-	return dsnAddress.MatchString(text) && !urlScheme.MatchString(text)
+	start := urlStart.FindString(text)
+	return dsnAddress.MatchString(text) && !strings.HasSuffix(start, "//") || dsnNoAddress.MatchString(text) && start == ""
 }

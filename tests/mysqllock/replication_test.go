@@ -13,6 +13,7 @@ import (
 
 	"github.com/go-dlm/dlm/backends/mysqllock"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/tests/rig"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -148,24 +149,33 @@ func (c splitConn) QueryContext(ctx context.Context, query string, args []sqldri
 }
 
 func testSplittingProxy(f, replica *fixture) {
-	through := func(toReplica func(string) bool) *mysqllock.Backend {
-		db := sql.OpenDB(splitter{f.server.DSN("test"), replica.server.DSN("test"), toReplica})
+	pool := func(toReplica func(string) bool, params ...string) *sql.DB {
+		db := sql.OpenDB(splitter{f.server.DSN("test", params...), replica.server.DSN("test", params...), toReplica})
 		f.Cleanup(func() { db.Close() })
-		return f.over(db)
+		return db
 	}
+	anySelect := func(query string) bool { return strings.HasPrefix(query, "SELECT") }
+	plainSelect := func(query string) bool { return anySelect(query) && !strings.HasSuffix(query, "FOR UPDATE") }
 	replica.stop()
 	lease := f.Granted(f.backend(), request("k", "a"))
 
-	usual := through(func(query string) bool { return !strings.HasSuffix(query, "FOR UPDATE") })
+	usual := f.over(pool(plainSelect))
 	f.Refused(usual, request("k", "b"))
 	f.Must(f.extend(usual, lease))
 	if list, err := usual.List(f.Ctx(), "", "", 10); err != nil || len(list) != 1 {
 		f.Errorf("List = %+v, %v", list, err)
 	}
-	f.Granted(usual, request("other", "b"))
+	for _, params := range []string{"", "autocommit=0", "completion_type=CHAIN", "binlog_format=STATEMENT"} {
+		f.Granted(f.over(pool(plainSelect, params)), request("other"+params, "b"))
+	}
+	created := &mysqllock.Options{Table: rig.Namespace()}
+	f.Must(mysqllock.CreateSchema(f.Ctx(), pool(plainSelect), created))
+	if err := mysqllock.CreateSchema(f.Ctx(), pool(anySelect), created); !errors.Is(err, driver.ErrNotApplied) {
+		f.Errorf("checking a table that the replica lacks: %v", err)
+	}
 
 	// The replica has no row for the key, which must not count as a loss.
-	f.hasProblem(f.extend(through(func(string) bool { return true }), lease), mysqllock.ProblemReadOnly, "")
+	f.hasProblem(f.extend(f.over(pool(anySelect)), lease), mysqllock.ProblemReadOnly, "")
 }
 
 func testSemiSync(f, replica *fixture) {
