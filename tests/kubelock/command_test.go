@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,11 +18,11 @@ import (
 
 // runner returns a function that prepares "dlm run" on the key k, with a shell script as
 // its command. The processes have only a kubeconfig, and work in an empty directory.
-func (f *fixture) runner(flags ...string) func(script string) *exec.Cmd {
+func (f *fixture) runner(user string, flags ...string) func(script string) *exec.Cmd {
 	home := f.TempDir()
 	binary, err := servers.BuildDLM(home)
 	f.Must(err)
-	env := []string{"PATH=" + os.Getenv("PATH"), "HOME=" + home, "KUBECONFIG=" + f.ns.Kubeconfig(f.ns.Addr(), "token: "+f.user.Token)}
+	env := []string{"PATH=" + os.Getenv("PATH"), "HOME=" + home, "KUBECONFIG=" + f.ns.Kubeconfig(f.ns.Addr(), user)}
 	args := append([]string{"--backend=kubernetes://", "--connect-timeout=1m", "run"}, flags...)
 	return func(script string) *exec.Cmd {
 		cmd := servers.ChildCommand(f.Context(), binary, slices.Concat(args, []string{"k", "--", "sh", "-c", script})...)
@@ -44,7 +45,7 @@ func (o *output) Write(text []byte) (int, error) {
 // crowd has the holder outlast its TTL among 100 waiting processes.
 func crowd(f *fixture) {
 	const waiters, ttl = 100, 10 * time.Second
-	run, holder := f.runner("--timeout=3m"), f.open(f.url())
+	run, holder := f.runner("token: "+f.user.Token, "--timeout=3m"), f.open(f.url())
 	first := f.Acquire(holder, "k", ttl)
 	start, failures := time.Now(), make(chan error, waiters)
 	var wg, queued sync.WaitGroup
@@ -87,7 +88,7 @@ func crowd(f *fixture) {
 // takeOver kills a holder, and then tries once from one new process after another.
 func takeOver(f *fixture) {
 	const ttl, held = 5 * time.Second, 75
-	run := f.runner("-n", "--ttl", ttl.String())
+	run := f.runner("token: "+f.user.Token, "-n", "--ttl", ttl.String())
 	holder := run("echo $DLM_TOKEN; read line")
 	stdin, err := holder.StdinPipe()
 	f.Must(err)
@@ -117,6 +118,18 @@ func takeOver(f *fixture) {
 	}
 	if took := time.Since(began); took < ttl || token(string(next)) <= token(first) {
 		f.Errorf("token %s followed %s after %v", next, first, took)
+	}
+}
+
+// pluginDuringJob has a job wait for a renewal. The plugin's tokens expire at once, so dlm
+// runs it for every request.
+func pluginDuringJob(f *fixture) {
+	plugin := filepath.Join(f.TempDir(), "plugin")
+	f.write(plugin, `touch ran; echo '{"apiVersion":"client.authentication.k8s.io/v1","kind":"ExecCredential",`+
+		`"status":{"expirationTimestamp":"2000-01-01T00:00:00Z","token":"`+f.user.Token+`"}}'`)
+	job := f.runner(pluginUser(plugin), "--ttl=15s")("rm ran; until [ -e ran ]; do sleep 0.2; done")
+	if out, err := job.CombinedOutput(); err != nil || len(out) > 0 {
+		f.Errorf("dlm run: %v: %s", err, out)
 	}
 }
 

@@ -38,7 +38,8 @@ func TestKubernetes(t *testing.T) {
 		"Operations": operations, "Requests": requests, "DeletedLeases": deletedLeases, "LateUpdate": lateUpdate,
 		"Kubectl": kubectl, "EditedLeases": editedLeases, "RetryAfter": retryAfter, "Namespace": namespaceStates,
 		"WithoutWatch": withoutWatch, "Doctor": doctor, "Manifests": manifests, "ShippedRole": shippedRole,
-		"Pod": pod, "CredentialPlugin": credentialPlugin, "TakeOver": takeOver, "Daemon": daemon,
+		"Pod": pod, "CredentialPlugin": credentialPlugin, "PluginDuringJob": pluginDuringJob,
+		"TakeOver": takeOver, "Daemon": daemon,
 	} {
 		run(t, name, true, scenario)
 	}

@@ -125,6 +125,11 @@ func pod(f *fixture) {
 	f.Release(l)
 }
 
+// pluginUser returns a kubeconfig's user whose credentials come from a shell script.
+func pluginUser(script string) string {
+	return "exec: {apiVersion: client.authentication.k8s.io/v1, interactiveMode: IfAvailable, command: sh, args: [" + script + "]}"
+}
+
 // credentialPlugin has a plugin whose first token is refused.
 func credentialPlugin(f *fixture) {
 	plugin := filepath.Join(f.TempDir(), "plugin")
@@ -132,8 +137,7 @@ func credentialPlugin(f *fixture) {
 		f.write(plugin, `echo '{"apiVersion":"client.authentication.k8s.io/v1","kind":"ExecCredential","status":{"token":"`+token+`"}}'`)
 	}
 	setToken("expired")
-	user := "exec: {apiVersion: client.authentication.k8s.io/v1, interactiveMode: IfAvailable, command: sh, args: [" + plugin + "]}"
-	m := f.open("kubernetes://?kubeconfig=" + f.ns.Kubeconfig(f.ns.Addr(), user))
+	m := f.open("kubernetes://?kubeconfig=" + f.ns.Kubeconfig(f.ns.Addr(), pluginUser(plugin)))
 	if _, err := m.TryLock(f.Ctx(), "k", ttl); !errors.As(err, new(*driver.RefusedError)) {
 		f.Errorf("TryLock with an expired token: %v", err)
 	}

@@ -52,7 +52,7 @@
 //
 // # Rules for callers
 //
-// The first statement of main must be [Init]. The process must not start
-// children other than through this package while a command runs: what it finds
-// as its child it takes for a descendant of the command.
+// The first statement of main must be [Init]. If the shim dies, the caller takes
+// all its children for descendants of the command. It then also kills and reaps any
+// that it has started by other means, such as a credential plugin.
 package supervise
