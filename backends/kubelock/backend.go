@@ -53,7 +53,7 @@ func New(client *http.Client, server string, opts *Options) (*Backend, error) {
 	return &Backend{engine: e, store: s}, nil
 }
 
-// NewLockManager returns a manager over [New]. A nil cfg or opts selects the defaults.
+// NewLockManager returns a manager over [New]. A nil cfg selects the defaults.
 func NewLockManager(client *http.Client, server string, cfg *dlm.LockConfig, opts *Options) (*dlm.Manager, error) {
 	b, err := New(client, server, opts)
 	if err != nil {

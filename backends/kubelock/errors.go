@@ -39,7 +39,7 @@ const (
 	ProblemTLS Problem = "TLS"
 	// ProblemThrottled: the server is overloaded, and asks the client to wait.
 	ProblemThrottled Problem = "throttled"
-	// ProblemForeign: a key's Lease has no lock record.
+	// ProblemForeign: a key's Lease has no lock record, or waits for a finalizer to be deleted.
 	ProblemForeign Problem = "foreign Lease"
 )
 
@@ -64,8 +64,9 @@ func refused(p Problem, err error, format string, args ...any) error {
 }
 
 var (
-	errNoLease       = fmt.Errorf("the Lease does not exist: %w", cas.ErrConflict)
-	errRecordChanged = errors.New("kubelock: the API server stored another record than it was sent; exempt dlm's Leases from mutating webhooks")
+	errNoLease        = fmt.Errorf("the Lease does not exist: %w", cas.ErrConflict)
+	errTransportHangs = errors.New("kubelock: earlier requests hang inside the HTTP client; if the kubeconfig has a credential plugin, end its process")
+	errRecordChanged  = errors.New("kubelock: the API server stored another record than it was sent; exempt dlm's Leases from mutating webhooks")
 )
 
 // status is the API server's description of a failure.
@@ -92,7 +93,8 @@ func (c *client) rejection(resp *http.Response) error {
 	if json.Unmarshal([]byte(body), s) != nil || s.Kind != "Status" || s.Code != code {
 		return proxyError(code, body)
 	}
-	aboutLease, forbidden := s.Details.Kind == "leases", code == http.StatusForbidden
+	// The server names the resource, but the kind if a deletion's precondition fails.
+	aboutLease, forbidden := s.Details.Kind == "leases" || s.Details.Kind == "Lease", code == http.StatusForbidden
 	switch {
 	case code == http.StatusNotFound && aboutLease:
 		return errNoLease

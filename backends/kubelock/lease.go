@@ -42,6 +42,7 @@ type metadata struct {
 	revision
 	Name          string          `json:"name"`
 	Created       time.Time       `json:"creationTimestamp,omitzero"`
+	Deleted       time.Time       `json:"deletionTimestamp,omitzero"`
 	ManagedFields []managedFields `json:"managedFields,omitempty"`
 }
 
@@ -118,6 +119,10 @@ func (l *lease) record(key string, now time.Time) (cas.Record, error) {
 	if data == "" || r.UID == "" || r.ResourceVersion == "" {
 		return cas.Record{}, refused(ProblemForeign, nil, "Lease %q has no annotation %s; delete the Lease when nobody holds the key",
 			l.Metadata.Name, recordAnnotation)
+	}
+	if !l.Metadata.Deleted.IsZero() {
+		return cas.Record{}, refused(ProblemForeign, nil, "Lease %q is being deleted; the key works again when its finalizers %q are removed",
+			l.Metadata.Name, r.Finalizers)
 	}
 	r.Labels, r.Annotations = maps.Clone(r.Labels), maps.Clone(r.Annotations)
 	delete(r.Labels, prefixLabel)

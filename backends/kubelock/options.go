@@ -8,7 +8,7 @@ import (
 
 // Options configures a [Backend]. A zero field selects the default.
 type Options struct {
-	// Namespace holds the Leases, and must exist. It defaults to "default".
+	// Namespace holds the Leases, and must exist. It is required.
 	Namespace string
 	// Prefix starts the name of each Lease. Clients with different prefixes share no locks.
 	// It has up to 63 lower-case letters, digits and inner hyphens, and defaults to "dlm".
@@ -29,9 +29,11 @@ var dnsLabel = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 
 func (opts *Options) withDefaults() (Options, error) {
 	o := *cmp.Or(opts, &Options{})
-	o.Namespace, o.Prefix, o.ClockSkew = cmp.Or(o.Namespace, "default"), cmp.Or(o.Prefix, "dlm"), cmp.Or(o.ClockSkew, time.Second)
+	o.Prefix, o.ClockSkew = cmp.Or(o.Prefix, "dlm"), cmp.Or(o.ClockSkew, time.Second)
 	const rule = "must have up to 63 lower-case letters, digits and inner hyphens"
 	switch {
+	case o.Namespace == "":
+		return o, pkg.Invalidf("Options.Namespace is empty")
 	case !dnsLabel.MatchString(o.Namespace):
 		return o, pkg.Invalidf("Options.Namespace is %q, %s", o.Namespace, rule)
 	case !dnsLabel.MatchString(o.Prefix):

@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
@@ -20,6 +21,12 @@ import (
 // maxResponse is above the size of a full page of the largest Leases.
 const maxResponse = 256 << 20
 
+// No request is sent while maxHanging others have outlasted their contexts by hangTime.
+const (
+	maxHanging = 4
+	hangTime   = time.Second
+)
+
 // client sends requests to an API server.
 type client struct {
 	http      http.Client
@@ -27,6 +34,7 @@ type client struct {
 	namespace string // for messages
 	stalls    httpstall.Detector
 	throttle  throttle
+	hanging   atomic.Int32
 }
 
 type request struct {
@@ -81,6 +89,9 @@ func (c *client) send(ctx context.Context, r request) (*http.Response, error) {
 	if err := c.throttle.wait(ctx); err != nil {
 		return nil, storeerr.NotApplied(err)
 	}
+	if c.hanging.Load() >= maxHanging {
+		return nil, storeerr.NotApplied(errTransportHangs)
+	}
 	var body []byte
 	if r.body != nil {
 		var err error
@@ -111,8 +122,9 @@ func (c *client) do(req *http.Request) (*http.Response, error) {
 		resp *http.Response
 		err  error
 	}
-	ctx, done := req.Context(), make(chan result)
+	ctx, done, returned := req.Context(), make(chan result), make(chan struct{})
 	go func() {
+		defer close(returned)
 		resp, err := c.http.Do(req)
 		select {
 		case done <- result{resp, err}:
@@ -126,7 +138,18 @@ func (c *client) do(req *http.Request) (*http.Response, error) {
 	case r := <-done:
 		return r.resp, r.err
 	case <-ctx.Done():
+		go c.countIfHanging(returned)
 		return nil, ctx.Err()
+	}
+}
+
+func (c *client) countIfHanging(returned <-chan struct{}) {
+	select {
+	case <-returned:
+	case <-time.After(hangTime):
+		c.hanging.Add(1)
+		<-returned
+		c.hanging.Add(-1)
 	}
 }
 

@@ -68,11 +68,11 @@ func (s *store) Put(ctx context.Context, version string, w cas.Write) (cas.Recor
 
 func (s *store) Delete(ctx context.Context, key, version string) error {
 	r, err := parseVersion(version)
-	if err != nil {
+	// A finalizer would put the deletion off until a time when the key may be held again.
+	if err != nil || len(r.Finalizers) > 0 {
 		return err
 	}
 	options := map[string]revision{"preconditions": {UID: r.UID, ResourceVersion: r.ResourceVersion}}
-	// The server returns the Lease itself if that has a finalizer.
 	_, err = s.call(ctx, request{http.MethodDelete, s.path(key), options}, new(typeMeta), "Status", "Lease")
 	return err
 }

@@ -151,6 +151,9 @@ func TestMissingAndChangedLeases(t *testing.T) {
 			t.Errorf("Put with status %d: %v", code, err)
 		}
 	}
+	if err := storeOver(t, rejecting(409, "Lease", "Precondition failed")).Delete(t.Context(), "k", someVersion); classOf(err) != "conflict" {
+		t.Errorf("Delete of a stale version: %v", err)
+	}
 	foreign := responding(200, `{"kind":"Lease","metadata":{"uid":"u","resourceVersion":"1"}}`)
 	if _, err := storeOver(t, foreign).Get(t.Context(), "k"); classOf(err) != "refused" {
 		t.Errorf("Get of a Lease without a record: %v", err)
@@ -168,7 +171,7 @@ func TestWritesSendTheirConditions(t *testing.T) {
 				t.Error(err)
 			}
 		}
-		return response(200, leaseJSON("k", `,"labels":{"team":"a"},"finalizers":["x/y"]`)), nil
+		return response(200, leaseJSON("k", `,"labels":{"team":"a"}`)), nil
 	})
 	r, err := s.Get(t.Context(), "k")
 	if err != nil {
@@ -183,7 +186,7 @@ func TestWritesSendTheirConditions(t *testing.T) {
 			t.Errorf("a write has the conditions %+v", sent)
 		}
 	}
-	if body.Metadata.Labels["team"] != "a" || len(body.Metadata.Finalizers) != 1 {
+	if body.Metadata.Labels["team"] != "a" {
 		t.Errorf("the update drops others' metadata: %+v", body.Metadata)
 	}
 }
@@ -267,14 +270,31 @@ func TestRetryAfter(t *testing.T) {
 
 func TestTransportThatIgnoresItsContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
+		pluginEnded := make(chan struct{})
 		s := storeOver(t, func(*http.Request) (*http.Response, error) {
-			<-t.Context().Done()
-			return response(200, ""), nil
+			<-pluginEnded
+			return response(200, leaseJSON("k", "")), nil
 		})
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		if _, err := s.Put(ctx, "", someWrite); classOf(err) != "unknown" || !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("Put: %v", err)
+		put := func() error {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			_, err := s.Put(ctx, "", someWrite)
+			return err
+		}
+		for range maxHanging {
+			if err := put(); classOf(err) != "unknown" || !errors.Is(err, context.DeadlineExceeded) {
+				t.Errorf("Put: %v", err)
+			}
+		}
+		time.Sleep(hangTime)
+		synctest.Wait()
+		if err := put(); classOf(err) != "not applied" || !strings.Contains(err.Error(), "credential plugin") {
+			t.Errorf("Put while others hang: %v", err)
+		}
+		close(pluginEnded)
+		synctest.Wait()
+		if err := put(); err != nil {
+			t.Errorf("Put after the hang: %v", err)
 		}
 	})
 }
@@ -316,12 +336,13 @@ func TestBadArguments(t *testing.T) {
 		opts   Options
 		want   string
 	}{
-		{"127.0.0.1:1", Options{}, "https://HOST"},
-		{"https://u:S3CRET@127.0.0.1:1", Options{}, "https://HOST"},
+		{server, Options{}, "Options.Namespace is empty"},
+		{"127.0.0.1:1", Options{Namespace: "ns"}, "https://HOST"},
+		{"https://u:S3CRET@127.0.0.1:1", Options{Namespace: "ns"}, "https://HOST"},
 		{server, Options{Namespace: "../x"}, "Options.Namespace"},
-		{server, Options{Prefix: "App"}, "Options.Prefix"},
-		{server, Options{ClockSkew: -1}, "Options.ClockSkew"},
-		{server, Options{LivenessWindow: 1}, "LivenessWindow"},
+		{server, Options{Namespace: "ns", Prefix: "App"}, "Options.Prefix"},
+		{server, Options{Namespace: "ns", ClockSkew: -1}, "Options.ClockSkew"},
+		{server, Options{Namespace: "ns", LivenessWindow: 1}, "LivenessWindow"},
 	} {
 		_, err := New(&http.Client{Transport: failing(io.EOF)}, tt.server, &tt.opts)
 		if !errors.Is(err, driver.ErrInvalid) || !strings.Contains(err.Error(), tt.want) || strings.Contains(err.Error(), "S3CRET") {

@@ -81,6 +81,41 @@ func lateUpdate(f *fixture) {
 	}
 }
 
+// cleanup closes a backend whose free Leases others have changed.
+func cleanup(f *fixture) {
+	c := f.newClient(rig.NewNetwork(f))
+	b, other := f.backendOver(c, kubelock.Options{}), f.backend()
+	use := func(backend driver.Backend, key string) {
+		f.Must(backend.Release(f.Ctx(), f.Granted(backend, request(key, rig.Namespace(), ttl))))
+	}
+	use(b, "finalized")
+	finalized := f.ns.Leases() + "/" + f.leaseOf("finalized")
+	f.ns.Admin(http.MethodPatch, finalized, `{"metadata":{"finalizers":["example.com/keep"]}}`)
+	use(b, "finalized")
+	use(b, "stale")
+	held := f.Granted(other, request("stale", "other", ttl))
+	c.sent()
+	f.Must(b.Close())
+	if sent := c.sent(); len(sent) > 1 {
+		f.Errorf("Close sent %q, but only one Lease has no finalizer", sent)
+	}
+	f.Must(other.Release(f.Ctx(), held))
+	use(other, "finalized")
+
+	f.ns.Admin(http.MethodDelete, finalized, "")
+	if _, err := other.Acquire(f.Ctx(), request("finalized", "other", ttl)); !errors.As(err, new(*driver.RefusedError)) {
+		f.Errorf("Acquire of a Lease that is being deleted: %v", err)
+	}
+	f.ns.Admin(http.MethodPatch, finalized, `{"metadata":{"finalizers":null}}`)
+	use(other, "finalized")
+
+	// The backend's own test of a stale deletion has a copy of this response.
+	status, body, err := f.ns.Send(f.user.Token, http.MethodDelete, finalized, `{"preconditions":{"resourceVersion":"1"}}`)
+	if status != http.StatusConflict || !strings.Contains(body, `"kind":"Lease"`) {
+		f.Errorf("a stale deletion: %d %s %v", status, body, err)
+	}
+}
+
 func kubectl(f *fixture) {
 	b := f.backend()
 	lower := f.Granted(b, request("job", "alice", ttl))

@@ -64,6 +64,15 @@ func findCluster(u *storeurl.URL) loader {
 	return nil
 }
 
+// defaultNamespace is what kubectl uses with a context that has no namespace.
+func defaultNamespace(u *storeurl.URL) string {
+	if u.Getenv("KUBERNETES_SERVICE_HOST") == "" {
+		return "default"
+	}
+	namespace, _ := storeurl.ReadSecret(filepath.Join(serviceAccountDir, "namespace")) // a pod need not have it
+	return cmp.Or(namespace, "default")
+}
+
 func exists(path string) bool {
 	_, err := os.Stat(path)
 	return err == nil

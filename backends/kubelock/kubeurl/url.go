@@ -39,7 +39,9 @@ func parseURL(text string, env dlmurl.Env) (*dlmurl.Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	opts.Namespace = cmp.Or(opts.Namespace, c.namespace)
+	if opts.Namespace = cmp.Or(opts.Namespace, c.namespace); opts.Namespace == "" {
+		opts.Namespace = defaultNamespace(u)
+	}
 	if err := opts.Validate(); err != nil {
 		return nil, err
 	}
@@ -81,6 +83,5 @@ func urlOptions(u *storeurl.URL) *kubelock.Options {
 	case len(u.Hosts) == 1:
 		opts.Namespace = u.Hosts[0]
 	}
-	u.Check(opts.Validate())
 	return opts
 }

@@ -106,6 +106,7 @@ func TestPodNeedsNoConfiguration(t *testing.T) {
 	defer func() { serviceAccountDir = standard }()
 	f.open("kubernetes:// POD HOME=DIR/empty")("pod-token pod-ns/")
 	f.open("kubernetes:// POD HOME=DIR")("a-token a-ns/")
+	f.open("kubernetes://?context=b POD HOME=DIR")("b-token pod-ns/")
 	if _, err := f.parse("kubernetes:// POD KUBECONFIG=DIR/none"); !errors.Is(err, dlmurl.ErrFile) {
 		t.Errorf("a pod with a missing kubeconfig: %v", err)
 	}
