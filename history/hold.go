@@ -60,7 +60,7 @@ type Hold struct {
 	Reason string
 	// ForcedBy names who forced the release, or is empty.
 	ForcedBy string
-	// ExitStatus is that of the command that dlm run started, or nil.
+	// ExitStatus is that of the dlm run that held the lock, or nil.
 	ExitStatus *int
 }
 

@@ -3,14 +3,11 @@ package history
 import (
 	"cmp"
 	"errors"
-	"os"
-	"os/user"
-	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/internal/backend/forcedby"
 )
 
 var _ dlm.LeaseObserver = (*Recorder)(nil)
@@ -32,7 +29,7 @@ func (r *Recorder) observe(e *dlm.Event, lease bool) {
 	}
 	if e.Kind == dlm.EventForced {
 		if h.ForcedBy = r.opts.Identity; h.ForcedBy == "" {
-			h.ForcedBy = localIdentity()
+			h.ForcedBy = forcedby.Local()
 		}
 	}
 	if !r.lock() {
@@ -111,12 +108,3 @@ func reasonOf(e *dlm.Event) string {
 	}
 	return ""
 }
-
-var localIdentity = sync.OnceValue(func() string {
-	name := strconv.Itoa(os.Getuid())
-	if u, err := user.Current(); err == nil {
-		name = u.Username
-	}
-	host, _ := os.Hostname() // empty is better than nothing
-	return name + "@" + host
-})

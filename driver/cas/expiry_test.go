@@ -56,7 +56,7 @@ func TestNewProcessSeesExpiry(t *testing.T) {
 					if isFree(t, process()) {
 						t.Fatal("the key is free early")
 					}
-					if time.Sleep(1); !isFree(t, process()) {
+					if time.Sleep(time.Nanosecond); !isFree(t, process()) {
 						t.Fatal("the key is still held")
 					}
 				})
@@ -90,7 +90,7 @@ func TestStepOfTheStoreClockEndsNoLeaseEarly(t *testing.T) {
 							t.Fatalf("the key is free after %v", wait)
 						}
 					}
-					if time.Sleep(1); !isFree(t, b) {
+					if time.Sleep(time.Nanosecond); !isFree(t, b) {
 						t.Fatal("the key is still held")
 					}
 				})

@@ -101,16 +101,17 @@ func (d *database) transact(ctx context.Context, f func(*sql.Tx) error) error {
 	})
 }
 
-// execAll passes no context, which would cost a goroutine per statement. The transaction has it.
+// execAll ends with the transaction's context. One for each statement would cost a goroutine.
 func execAll(tx *sql.Tx, statements []sqljournal.Statement) (err error) {
+	ctx := context.Background()
 	var stmt *sql.Stmt // the transaction closes it
 	for i, s := range statements {
 		if i == 0 || s.SQL != statements[i-1].SQL {
-			if stmt, err = tx.Prepare(s.SQL); err != nil {
+			if stmt, err = tx.PrepareContext(ctx, s.SQL); err != nil {
 				return err
 			}
 		}
-		if _, err := stmt.Exec(s.Args...); err != nil {
+		if _, err := stmt.ExecContext(ctx, s.Args...); err != nil {
 			return err
 		}
 	}

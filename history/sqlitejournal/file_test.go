@@ -72,7 +72,7 @@ func TestOtherFilesAreLeftAlone(t *testing.T) {
 	check(t, os.WriteFile(text, []byte(strings.Repeat("text ", 100)), 0o600))
 	db, err := sql.Open("sqlite", foreign)
 	check(t, err)
-	_, err = db.Exec("CREATE TABLE holds (x)")
+	_, err = db.ExecContext(t.Context(), "CREATE TABLE holds (x)")
 	check(t, errors.Join(err, db.Close(), os.Chmod(foreign, 0o600)))
 
 	for path, want := range map[string]string{text: "not a database", foreign: "not a journal"} {

@@ -42,9 +42,9 @@ func TestAfterAnIncident(t *testing.T) {
 	b := f.browser()
 	rows := map[string][]string{
 		"job/1": {"worker-1", "released", "exit 3"},
-		"job/2":  {"worker-2", "expired"},
-		"job/3":   {"worker-3", "forced", "by 127.0.0.1", fmt.Sprint("token ", forced.Token)},
-		"job/4":   {"worker-4", "expired"},
+		"job/2": {"worker-2", "expired"},
+		"job/3": {"worker-3", "forced", "by 127.0.0.1", fmt.Sprint("token ", forced.Token)},
+		"job/4": {"worker-4", "expired"},
 	}
 	b.open("http://" + leader.Addr() + "/ui/#history")
 	for key, texts := range rows {

@@ -38,7 +38,7 @@ func sqliteSite(t *testing.T) *site {
 		db, err := sql.Open("sqlite", path)
 		check(t, err)
 		defer db.Close()
-		_, err = db.Exec(strings.ReplaceAll(statement, "TABLE_", ""))
+		_, err = db.ExecContext(t.Context(), strings.ReplaceAll(statement, "TABLE_", ""))
 		check(t, err)
 	}}
 }

@@ -6,6 +6,8 @@ import (
 	"cmp"
 	"context"
 	"os"
+	"os/user"
+	"strconv"
 )
 
 type contextKey struct{}
@@ -20,9 +22,18 @@ func FromContext(ctx context.Context) string {
 	if name, ok := ctx.Value(contextKey{}).(string); ok {
 		return name
 	}
-	host, _ := os.Hostname()
-	if user := cmp.Or(os.Getenv("USER"), os.Getenv("USERNAME")); user != "" {
-		return user + "@" + host
+	return Local()
+}
+
+// Local returns user@host of this process.
+func Local() string {
+	name := cmp.Or(os.Getenv("USER"), os.Getenv("USERNAME"))
+	if name == "" {
+		name = strconv.Itoa(os.Getuid())
+		if u, err := user.Current(); err == nil {
+			name = u.Username
+		}
 	}
-	return host
+	host, _ := os.Hostname() // empty is better than nothing
+	return name + "@" + host
 }

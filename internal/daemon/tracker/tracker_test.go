@@ -69,6 +69,7 @@ func (f *fixture) note(h history.Hold, text string) {
 func (f *fixture) Start(h history.Hold) {
 	f.note(h, fmt.Sprint("starts ", h.Start.Sub(f.began), " waited ", h.Waited))
 }
+
 func (f *fixture) End(h history.Hold)   { f.note(h, fmt.Sprint(h.Outcome, " ", h.End.Sub(f.began))) }
 func (f *fixture) Amend(h history.Hold) { f.note(h, "amended") }
 
