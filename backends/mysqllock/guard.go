@@ -14,6 +14,8 @@ import (
 type statement struct {
 	head, tail string
 	write      bool
+	// server, if not empty, is the server_id without which the statement matches no row.
+	server string
 }
 
 // A statement must not run as it is under these conditions. They can change at any time,
@@ -57,13 +59,17 @@ func (g *guard) run(ctx context.Context, c *sql.Conn, st statement) (result, err
 		// killed. A statement after it fails instead.
 		st.head, st.tail = "BEGIN NOT ATOMIC "+st.head, st.tail+"; DO 0; END"
 	}
+	onServer := ""
+	if st.server != "" {
+		onServer = " AND @@server_id = " + st.server
+	}
 	if !inTransaction(c) {
-		r, err := execute(ctx, c, st.head+g.failIfAny+st.tail, st.write)
+		r, err := execute(ctx, c, st.head+g.failIfAny+onServer+st.tail, st.write)
 		if errorNumber(err) != erOutOfRange {
 			return r, err
 		}
 	}
-	row, err := queryRow(ctx, c, "SELECT "+strings.Join([]string{isReadOnly, isManualCommit, isChained, g.isStatementLog}, ", ")+" LIMIT 1"+toPrimary)
+	row, err := queryRow(ctx, c, "SELECT "+strings.Join([]string{isReadOnly, isManualCommit, isChained, g.isStatementLog, "@@server_id"}, ", ")+" LIMIT 1"+toPrimary)
 	if err != nil {
 		return result{}, storeerr.NotApplied(classify(ctx, err))
 	}
@@ -71,6 +77,8 @@ func (g *guard) run(ctx context.Context, c *sql.Conn, st statement) (result, err
 	switch {
 	case readOnly:
 		return result{}, readOnlyError(nil)
+	case st.server != "" && st.server != row[4]:
+		return result{}, nil
 	case manualCommit, chained:
 		// Like a new transaction, this commits what the last user of the connection left.
 		prepare := "COMMIT AND NO CHAIN NO RELEASE"
@@ -89,7 +97,7 @@ func (g *guard) run(ctx context.Context, c *sql.Conn, st statement) (result, err
 		return result{}, storeerr.NotApplied(fmt.Errorf("%s: the pool has a connection with an open transaction; "+
 			"begin transactions with DB.BeginTx, not with a BEGIN statement", pkg))
 	}
-	condition := failIf(isReadOnly, isManualCommit, g.isStatementLog)
+	condition := failIf(isReadOnly, isManualCommit, g.isStatementLog) + onServer
 	if statementLog {
 		condition = "TRUE"
 	}

@@ -24,6 +24,7 @@ type store struct {
 
 	verifying chan struct{}         // a mutex for the first call
 	guard     atomic.Pointer[guard] // nil until the server and the table are verified
+	server    atomic.Uint32         // the server_id of the last read
 }
 
 func newStore(db *sql.DB, opts *Options) (*store, error) {
@@ -65,7 +66,7 @@ func parseMicros(text string) time.Time {
 func (s *store) Get(ctx context.Context, key string) (cas.Record, error) {
 	r, err := s.run(ctx, statement{
 		head: "SELECT " + nowMicros + ", (SELECT CONCAT_WS(' ', version, COALESCE(" + writtenMicros + ", 'none'), data) FROM " + s.table +
-			" WHERE " + s.matchKey(key) + ") FROM DUAL WHERE ",
+			" WHERE " + s.matchKey(key) + "), @@server_id FROM DUAL WHERE ",
 		tail: " LIMIT 1" + toPrimary,
 	})
 	if err != nil {
@@ -76,26 +77,52 @@ func (s *store) Get(ctx context.Context, key string) (cas.Record, error) {
 	}
 	version, rest, _ := strings.Cut(r.rows[0][1], " ")
 	written, data, _ := strings.Cut(rest, " ")
-	return cas.Record{Key: key, Version: version, Data: []byte(data), Written: parseMicros(written), Now: parseMicros(r.rows[0][0])}, nil
+	id, _ := strconv.ParseUint(r.rows[0][2], 10, 32) // 0 is no server's
+	s.server.Store(uint32(id))
+	server := s.serverName(uint32(id))
+	return cas.Record{
+		Key: key, Version: joinVersion(version, server), Server: server, Data: []byte(data),
+		Written: parseMicros(written), Now: parseMicros(r.rows[0][0]),
+	}, nil
+}
+
+// serverName is empty if any server may respond.
+func (s *store) serverName(id uint32) string {
+	if id == 0 || s.opts.AllowMultiPrimary {
+		return ""
+	}
+	return strconv.FormatUint(uint64(id), 10)
+}
+
+// joinVersion ties a row's version to a server. After a failover, a client must read the
+// row again even if it looks unchanged: the new primary may lack later writes.
+func joinVersion(version, server string) string {
+	if version == "" || server == "" {
+		return version
+	}
+	return version + " " + server
 }
 
 func (s *store) Put(ctx context.Context, version string, w cas.Write) (cas.Record, error) {
 	id, data := literal(w.ID), literal(string(w.Data))
+	version, server, _ := strings.Cut(version, " ")
 	var head string
 	if version == "" {
+		server = s.serverName(s.server.Load())
 		head = "INSERT INTO " + s.table + " (prefix, lock_key, version, data, written) SELECT " + literal(s.opts.Prefix) + ", " +
 			literal(w.Key) + ", " + id + ", " + data + ", UTC_TIMESTAMP(6) FROM DUAL WHERE "
 	} else {
 		head = "UPDATE " + s.table + " SET version = " + id + ", data = " + data + ", written = UTC_TIMESTAMP(6)" + s.whereVersion(w.Key, version)
 	}
-	if err := s.changeRow(ctx, head); err != nil {
+	if err := s.changeRow(ctx, head, server); err != nil {
 		return cas.Record{}, err
 	}
-	return cas.Record{Version: w.ID}, nil
+	return cas.Record{Version: joinVersion(w.ID, server)}, nil
 }
 
 func (s *store) Delete(ctx context.Context, key, version string) error {
-	return s.changeRow(ctx, "DELETE FROM "+s.table+s.whereVersion(key, version))
+	version, _, _ = strings.Cut(version, " ")
+	return s.changeRow(ctx, "DELETE FROM "+s.table+s.whereVersion(key, version), "")
 }
 
 func (s *store) whereVersion(key, version string) string {
@@ -103,8 +130,8 @@ func (s *store) whereVersion(key, version string) string {
 }
 
 // changeRow does not depend on clientFoundRows, because every update changes the version.
-func (s *store) changeRow(ctx context.Context, head string) error {
-	r, err := s.run(ctx, statement{head: head, write: true})
+func (s *store) changeRow(ctx context.Context, head, server string) error {
+	r, err := s.run(ctx, statement{head: head, write: true, server: server})
 	if errorNumber(err) == erDuplicateKey || err == nil && r.affected == 0 {
 		return cas.ErrConflict
 	}

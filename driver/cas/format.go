@@ -42,6 +42,9 @@ const earlierWrites = 16
 // block is the tokens above LastToken that the key may grant until the timer ends.
 type block struct {
 	Last int64 `json:"last"`
+	// Server is the Record.Server at the reservation. On another, tokens may have been
+	// granted that the record lacks.
+	Server string `json:"server,omitempty"`
 	timer
 }
 

@@ -37,7 +37,7 @@ func (b *Backend) newStep(key string, v *view, spare reservation) *step {
 	s := &step{Table: memtable.New(), b: b, key: key, from: v, now: b.now(), block: v.Block, entries: make(map[string]entry)}
 	s.rules = lockrules.Step{Table: s, Now: s.now, Quota: lockrules.Unlimited{}, Notify: s.notify}
 	s.LastToken, s.LastTicket = v.LastToken, v.LastTicket
-	if spare.incarnation == v.Incarnation && spare.first > v.LastToken {
+	if spare.incarnation == v.Incarnation && spare.first > v.LastToken && spare.Server == v.server {
 		s.block, s.LastToken, s.LastTicket = spare.block, spare.first-1, max(v.LastTicket, spare.first-1)
 	}
 	s.firstToken = s.LastToken
@@ -135,7 +135,7 @@ func (s *step) setExpiry(r *lockrules.Record, expires time.Duration) {
 
 // missingTokens returns how many tokens the step has granted, if its block lacks any of them.
 func (s *step) missingTokens() int64 {
-	if s.LastToken > s.block.Last || s.block.deadline <= s.now {
+	if s.LastToken > s.block.Last || s.block.deadline <= s.now || s.block.Server != s.from.server {
 		return s.LastToken - s.firstToken
 	}
 	return 0

@@ -63,6 +63,10 @@ type Record struct {
 	// the store's time of the response, or earlier. They let a new process see that a
 	// lease has expired. Either is zero if it is unknown; never use the client's clock.
 	Written, Now time.Time
+	// Server names the server that responded, in a store whose failover can lose writes. A
+	// key then draws new tokens after a failover, so they keep rising by the clock. A
+	// version from one server must not match on another. Only Get sets it.
+	Server string
 }
 
 // Write is the new state of a key.

@@ -21,6 +21,7 @@ type server struct {
 	records    map[string]cas.Record
 	changed    chan struct{} // closed and replaced by every write
 	thawed     chan struct{} // nil unless frozen
+	name       string        // of the primary
 	offset     time.Duration // of its clock
 	resolution time.Duration
 	requests   int
@@ -124,7 +125,7 @@ func (c *conn) request(ctx context.Context, f func() error) (err error) {
 func (c *conn) Get(ctx context.Context, key string) (rec cas.Record, err error) {
 	err = c.request(ctx, func() error {
 		rec = c.records[key]
-		rec.Now = c.now()
+		rec.Now, rec.Server = c.now(), c.name
 		return nil
 	})
 	return rec, err

@@ -62,7 +62,7 @@ func (b *Backend) reserve(ctx context.Context, v *view, count int64) (reservatio
 		}
 	}
 	life := timer{Serial: newID(), deadline: b.now() + blockLife}
-	return reservation{v.Incarnation, request.first, block{request.first + request.count - 1, life}}, nil
+	return reservation{v.Incarnation, request.first, block{request.first + request.count - 1, v.server, life}}, nil
 }
 
 // raiseFloor serves all pending requests. It runs during a turn.

@@ -44,6 +44,10 @@ func TestTokensRiseAfterDamage(t *testing.T) {
 			time.Sleep(time.Millisecond)
 			s.delete("k", cas.FloorKey)
 		},
+		"failover to a lagging replica": func(s *server, backup map[string]cas.Record) {
+			time.Sleep(time.Millisecond)
+			s.locked(func() { s.records, s.name = backup, "replica" })
+		},
 		"backup restored": func(s *server, backup map[string]cas.Record) {
 			time.Sleep(time.Minute + 2*s.resolution)
 			s.locked(func() { s.records = backup })

@@ -10,7 +10,7 @@ import (
 // change. A missing record has an empty version.
 type view struct {
 	state
-	version string
+	version, server string
 	// The version was the latest at some time between asked and seen.
 	asked, seen time.Duration
 }
@@ -30,7 +30,7 @@ func (b *Backend) read(ctx context.Context, key string, previous *view) (*view, 
 // newView interprets a record that has just arrived. No deadline is earlier than the one
 // that the timer's first writer set.
 func (b *Backend) newView(rec Record, asked time.Duration, previous *view) (_ *view, err error) {
-	v := &view{version: rec.Version, asked: asked, seen: b.now()}
+	v := &view{version: rec.Version, server: rec.Server, asked: asked, seen: b.now()}
 	if rec.Version == "" {
 		return v, nil
 	}

@@ -216,7 +216,7 @@ func (k *key) put(ctx context.Context, from *view, next state, info driver.KeyIn
 		return nil, err
 	}
 	k.b.stamp(&next, rec.Written)
-	v := &view{state: next, version: rec.Version, asked: asked, seen: k.b.now()}
+	v := &view{state: next, version: rec.Version, server: from.server, asked: asked, seen: k.b.now()}
 	k.install(v)
 	return v, nil
 }

@@ -5,8 +5,8 @@ var casMutants = []mutant{
 	{
 		name: "cas/tokens-leave-their-block",
 		file: "driver/cas/step.go",
-		old:  "s.LastToken > s.block.Last || s.block.deadline <= s.now",
-		new:  "s.block.deadline <= s.now",
+		old:  "s.LastToken > s.block.Last || ",
+		new:  "",
 		pkg:  "./driver/cas", test: "^TestTokensStayWithinTheirBlocks$",
 	},
 	{
@@ -15,6 +15,13 @@ var casMutants = []mutant{
 		old:  "spare.incarnation == v.Incarnation && spare.first > v.LastToken",
 		new:  "spare.first > v.LastToken",
 		pkg:  "./driver/cas", test: "^TestTokensRiseAfter(Damage|DelayedCreation)$",
+	},
+	{
+		name: "cas/block-outlives-a-failover",
+		file: "driver/cas/step.go",
+		old:  " || s.block.Server != s.from.server",
+		new:  "",
+		pkg:  "./driver/cas", test: "^TestTokensRiseAfterDamage$",
 	},
 	{
 		name: "cas/renewal-keeps-its-serial",

@@ -35,6 +35,7 @@ func testReplicated(t *testing.T, start product) {
 		{"SplittingProxy", testSplittingProxy},
 		{"SemiSync", testSemiSync},
 		{"Durability", testDurability},
+		{"LaggingFailover", testLaggingFailover}, // it ends the replication
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			replica.CatchUp(primary)
@@ -275,5 +276,29 @@ func TestMultiPrimary(t *testing.T) {
 				f.finds(f.backend(), "cluster", driver.SeverityWarning, "EVENTUAL")
 			}
 		})
+	}
+}
+
+// The new primary lacks the last grant, and has the very row that the next client wrote last.
+func testLaggingFailover(f, replica *fixture) {
+	proxy := servers.StartProxy(f, f.server.Addr())
+	db := f.proxiedDB(proxy)
+	db.SetMaxIdleConns(0)
+	clients := map[string]driver.Backend{"known": f.over(db), "new": f.over(db)}
+	f.Must(clients["known"].Release(f.Ctx(), f.Granted(clients["known"], request("known", "a"))))
+	other := f.backend()
+	f.Must(other.Release(f.Ctx(), f.Granted(other, request("new", "a"))))
+	replica.server.CatchUp(f.server)
+	replica.do("STOP REPLICA")
+	replica.set("read_only", "0")
+	lost := make(map[string]int64)
+	for key := range clients {
+		lost[key] = f.Granted(other, request(key, "lost")).Token
+	}
+	proxy.Redirect(replica.server.Addr())
+	for key, b := range clients {
+		if token := f.Granted(b, request(key, "b")).Token; token <= lost[key] {
+			f.Errorf("key %q: token %d follows %d", key, token, lost[key])
+		}
 	}
 }
