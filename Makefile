@@ -14,8 +14,8 @@ python := "$$('$(CURDIR)/scripts/python-tools.sh')/python"
 ruff := cd clients/python && $(python) -m ruff --config pyproject.toml
 python_sources := . ../../examples/python
 npm := npm --prefix clients/typescript
-# The build tags of tests that `make test` leaves out.
-tags := -tags long,compat
+# The build tags of the code that `make test` leaves out.
+tags := -tags long,compat,clientgo
 
 # Options of the targets below.
 B ?=
