@@ -102,7 +102,7 @@ func reasonOf(e *dlm.Event) string {
 	case e.Planned:
 		return "kept for its minimum time"
 	case e.Kept > 0:
-		return "detached"
+		return "kept by a handle"
 	case e.Err != nil:
 		return "the downgrade failed"
 	}

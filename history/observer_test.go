@@ -39,7 +39,7 @@ func (p *program) detach(ctx context.Context) dlm.Handle {
 	h, err := p.m.Detach(ctx, p.hold(ctx, nil))
 	p.check(err)
 	time.Sleep(9 * time.Second)
-	p.wantHolds(all, "k 0s- held (detached)")
+	p.wantHolds(all, "k 0s- held (kept by a handle)")
 	return h
 }
 
@@ -91,10 +91,10 @@ func TestObserver(t *testing.T) {
 			p.check(err)
 			p.check(e.Lead(ctx, func(context.Context, int64) error { time.Sleep(time.Second); return nil }))
 		}, []string{"k 0s-1s released"}, 0},
-		"detach": {func(ctx context.Context, p *program) { p.detach(ctx) }, []string{"k 0s-31s expired? (detached)"}, 1},
+		"detach": {func(ctx context.Context, p *program) { p.detach(ctx) }, []string{"k 0s-31s expired? (kept by a handle)"}, 1},
 		"handle is extended": {func(ctx context.Context, p *program) {
 			p.check(p.program(p.store).m.ExtendHandle(ctx, p.detach(ctx), time.Minute))
-		}, []string{"k 0s-1m10s expired? (detached)"}, 1},
+		}, []string{"k 0s-1m10s expired? (kept by a handle)"}, 1},
 		"handle is released": {func(ctx context.Context, p *program) {
 			p.check(p.program(p.store).m.ReleaseHandle(ctx, p.detach(ctx)))
 		}, []string{"k 0s-10s released"}, 0},
@@ -150,7 +150,7 @@ func TestObserver(t *testing.T) {
 		"longer TTL": {func(ctx context.Context, p *program) {
 			p.check(p.hold(ctx, nil).Extend(ctx, time.Minute))
 			p.rec.kill()
-		}, []string{"k 0s-1m1s expired? (its holder stopped without a release)"}, 1},
+		}, []string{"k 0s-1m1s expired? (no end was recorded; the holder was killed or could not reach the journal)"}, 1},
 		"loss before the acquisition": {func(_ context.Context, p *program) {
 			e := dlm.Event{Kind: dlm.EventLost, Key: "k", Value: "v", Token: 1, Time: time.Now(), Since: time.Now(), Reason: dlm.ReasonSession}
 			p.rec.Observe(e)

@@ -24,9 +24,10 @@ type Query struct {
 	Key string
 	// Prefixes lists prefixes of which the key has one.
 	Prefixes []string
-	// Holder is any part of the owner or the client's name, in any case.
+	// Holder is any part of the owner or the client's name, in any case. Spaces between
+	// words also match an underscore, which the command stores in their place.
 	Holder string
-	// Search is any part of the key, the owner or the client's name, in any case.
+	// Search is any part of the key, in any case, or what Holder matches.
 	Search string
 	// Since and Until select the holds that lasted for any part of that period, both ends
 	// included. Equal values select an instant.

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -24,13 +25,15 @@ DLM_JOURNAL wherever dlm takes locks, and for this command.
 Times are local unless they end in UTC, an offset or a zone such as Asia/Tokyo.
 Each stands for the whole day, minute or second that it names:
 
-  03:12  3:12pm  03:12:45    the latest such time
+  03:12  3:12pm  03:12:45    the latest such time; 3am is the minute 03:00
   2h  90m  '1d ago'          that long ago
   'yesterday 03:12'  2026-12-25  '2026-12-25 03:12 UTC'
   2026-12-25T03:12:45+01:00  @1798168320
+  'Dec 25 03:12:45'  'Fri Dec 25 03:12:45 UTC 2026'
 
-EXIT is the exit code of dlm run. An end is "presumed" if the holder stopped
-reporting, as when it was killed. A gap is a period that may have further holds.
+EXIT is the exit code of dlm run. An end is "presumed" if none was recorded: the
+holder was killed, or could not reach the journal and may have finished its work.
+A gap is a period that may have further holds.
 
 An empty result is not an error. The exit code is 64 if no journal is set, and
 69 if it cannot be read.`
@@ -56,6 +59,10 @@ func (a *app) historyCommand() *cobra.Command {
   dlm history --lost --since 2h`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			now := time.Now()
+			if tz, _ := a.LookupEnv("TZ"); isIgnoredZone(tz, now.Location()) {
+				a.say("warning: TZ is %q, which is not a known zone name, so times are in UTC; "+
+					"set TZ to a name such as Europe/Berlin, or add an offset to the time, as in 03:12+01:00", tz)
+			}
 			q, err := opts.query(a, args, now)
 			if err != nil {
 				return err
@@ -67,6 +74,13 @@ func (a *app) historyCommand() *cobra.Command {
 	}
 	opts.define(cmd.Flags())
 	return cmd
+}
+
+var meansUTC = regexp.MustCompile(`(?i)^:?((UTC|GMT)([+-]?0+)?)?$`)
+
+// isIgnoredZone reports whether Go fell back to UTC, as it does for an unknown name or a POSIX rule in TZ.
+func isIgnoredZone(tz string, local *time.Location) bool {
+	return local.String() == "UTC" && !meansUTC.MatchString(tz)
 }
 
 func (o *historyOptions) define(f *pflag.FlagSet) {
@@ -165,9 +179,9 @@ func (a *app) showHistory(ctx context.Context, r history.Reader, opts *historyOp
 	report := historyReport{query: q, page: page, now: now}
 	if len(page.Holds) == 0 && opts.at != "" && q.Key != "" {
 		before := q
-		before.Since, before.Limit = time.Time{}, 1
+		before.Since, before.Limit = time.Time{}, history.DefaultLimit
 		if earlier, err := r.History(ctx, before); err == nil && len(earlier.Holds) > 0 { // it is only a hint
-			report.earlier = &earlier.Holds[0]
+			report.earlier = new(slices.MaxFunc(earlier.Holds, func(x, y history.Hold) int { return x.End.Compare(y.End) }))
 		}
 	}
 	if opts.asJSON {

@@ -114,7 +114,8 @@ func TestHistoryShowsEarlierHold(t *testing.T) {
 	earlier := history.Hold{Key: "k", Token: 7, Owner: "before", Start: minutesAgo(60), End: minutesAgo(50), Outcome: history.Released}
 	r := readerFunc(func(q history.Query) (page history.Page) {
 		if q.Key == "k" && q.Since.Before(earlier.End) && q.Until.After(earlier.Start) {
-			page.Holds = []history.Hold{earlier}
+			page.Holds = []history.Hold{{Key: "k", Token: 8, Start: minutesAgo(58), End: minutesAgo(57), Outcome: history.Released}, earlier}
+			page.Holds = page.Holds[:min(q.Limit, 2)]
 		}
 		return page
 	})
@@ -123,6 +124,18 @@ func TestHistoryShowsEarlierHold(t *testing.T) {
 	}
 	if got := showHistory(t, r, "k", "--at=03:12", "--json"); !strings.Contains(got, `"holds":[],`) || !strings.Contains(got, `"earlier":{"key":"k","token":"7"`) {
 		t.Errorf("got %s", got)
+	}
+}
+
+func TestHistoryWarnsOfIgnoredZone(t *testing.T) {
+	t.Parallel()
+	for tz, want := range map[string]bool{"CET-1CEST": true, "Bad/Zone": true, "UTC+1": true, "": false, ":UTC": false, "UTC0": false} {
+		if got := isIgnoredZone(tz, time.UTC); got != want {
+			t.Errorf("TZ=%s: got %v, want %v", tz, got, want)
+		}
+	}
+	if isIgnoredZone("CET", historyNow.Location()) {
+		t.Error("a zone that was loaded counts as ignored")
 	}
 }
 

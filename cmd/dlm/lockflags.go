@@ -4,13 +4,13 @@ import (
 	"cmp"
 	"fmt"
 	"os"
-	"strings"
 	"time"
 	"unicode/utf8"
 
 	"github.com/spf13/pflag"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/internal/setting"
 )
 
 const (
@@ -103,13 +103,13 @@ func (o *lockOptions) positiveDuration(a *app, flag, variable string, value *tim
 // resolveLabel turns --label into LABEL@HOST:PID, so that the holder can still
 // be found.
 func (o *lockOptions) resolveLabel() error {
-	label := strings.Join(strings.Fields(o.acq.Label), "_")
+	label := setting.Label(o.acq.Label)
 	if len(label) > maxLabel || printable(label) != label {
 		return usageError("--label must be printable text of at most %d bytes", maxLabel)
 	}
 	if label != "" {
 		host, _ := os.Hostname()
-		label = fmt.Sprintf("%s@%.52s:%d", label, strings.Join(strings.Fields(host), "_"), os.Getpid())
+		label = fmt.Sprintf("%s@%.52s:%d", label, setting.Label(host), os.Getpid())
 	}
 	o.acq.Label = label
 	return nil

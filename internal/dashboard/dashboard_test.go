@@ -143,7 +143,7 @@ func TestSearch(t *testing.T) {
 		const random = "/QQDBQQQQQQQQQQQQQQQQQQQQQ7"
 		f.claim("billing/customer-1042/invoice", "Ärger-1"+random+"@app")
 		f.claim("b/1", "db-1"+random)
-		f.claim("b/1", "Mailer"+random)
+		f.claim("b/1", "Mailer_EU"+random)
 		for text, keys := range map[string]string{
 			"customer-1042": "billing/customer-1042/invoice",
 			"INVOICE":       "billing/customer-1042/invoice",
@@ -155,7 +155,8 @@ func TestSearch(t *testing.T) {
 		} {
 			want(f, f.keys("search="+url.QueryEscape(text)), keys)
 		}
-		want(f, *f.list("search=mailer").Data.Rows[0].Match, matchView{"waiter", "Mailer" + random})
+		want(f, *f.list("search=mailer").Data.Rows[0].Match, matchView{"waiter", "Mailer_EU" + random})
+		want(f, *f.list("search=mailer+eu").Data.Rows[0].Match, matchView{"waiter", "Mailer_EU" + random})
 		want(f, f.keys("search=1&prefix=b/"), "b/1")
 		f.client = "team"
 		want(f, f.keys("search=customer"), "")

@@ -4,6 +4,8 @@ import (
 	"context"
 	"regexp"
 	"strings"
+
+	"github.com/go-dlm/dlm/internal/setting"
 )
 
 // A shorter search would match the random part of some owners by chance.
@@ -13,19 +15,29 @@ const minRandomSearch = 8
 var randomPart = regexp.MustCompile(`/[A-Z2-7]{26,}(@[\w.-]+)?$`)
 
 // search is a text in lower case. The empty search matches every key.
-type search string
+type search struct {
+	text  string
+	label string // text as the command stores it in a label
+}
 
-func newSearch(text string) search { return search(strings.ToLower(text)) }
+func newSearch(text string) search {
+	text = strings.ToLower(text)
+	return search{text, setting.Label(text)}
+}
 
-func (s search) in(text string) bool { return strings.Contains(strings.ToLower(text), string(s)) }
+func contains(text, part string) bool { return strings.Contains(strings.ToLower(text), part) }
 
-// inOwner matches the owner as stored, and as the pages show it.
 func (s search) inOwner(owner string) bool {
-	stored := s.in(owner)
-	if stored && len(s) >= minRandomSearch {
+	return ownerContains(owner, s.text) || s.label != s.text && s.label != "" && ownerContains(owner, s.label)
+}
+
+// ownerContains matches the owner as stored, and as the pages show it.
+func ownerContains(owner, part string) bool {
+	stored := contains(owner, part)
+	if stored && len(part) >= minRandomSearch {
 		return true
 	}
-	return (stored || strings.Contains(string(s), "@")) && s.in(randomPart.ReplaceAllString(owner, "$1"))
+	return (stored || strings.Contains(part, "@")) && contains(randomPart.ReplaceAllString(owner, "$1"), part)
 }
 
 // matchView is the holder or waiter for which a search found a key.
@@ -36,7 +48,7 @@ type matchView struct {
 
 // match returns no view if the list shows the match anyway: in the key or its oldest holder.
 func (s search) match(k *keyState) (_ *matchView, ok bool) {
-	if s == "" || s.in(k.Key) {
+	if s.text == "" || contains(k.Key, s.text) {
 		return nil, true
 	}
 	for i, h := range k.Holders {

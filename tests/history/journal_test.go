@@ -235,6 +235,7 @@ func testQueries(s *site) {
 		holds = append(holds, released(key, time.Duration(i+1)*time.Minute, time.Second/2))
 	}
 	holds[0].Owner, holds[1].Client = "Web-1/xyz", "Billing"
+	holds[5].Owner = "nightly_backup@vm:1/xyz"
 	holds[2].Outcome, holds[3].Outcome = history.Expired, history.Forced
 	holds[4].Outcome, holds[4].Planned = history.Expired, true
 	// One hold in each class of durations ends at the same instant, far back.
@@ -261,6 +262,9 @@ func testQueries(s *site) {
 		{history.Query{Search: "WEB"}, "a%"},
 		{history.Query{Holder: "bill"}, "a_"},
 		{history.Query{Holder: "kunde"}, ""},
+		{history.Query{Holder: "Nightly  backup"}, "A"},
+		{history.Query{Search: "nightly backup"}, "A"},
+		{history.Query{Search: " "}, ""},
 		{history.Query{Lost: true}, "a\\ a\x00b"},
 		{history.Query{Lost: true, Key: `a\`}, `a\`},
 		{history.Query{Lost: true, Prefixes: []string{"a\x00"}}, "a\x00b"},

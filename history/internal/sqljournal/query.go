@@ -10,6 +10,7 @@ import (
 
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/history"
+	"github.com/go-dlm/dlm/internal/setting"
 )
 
 const (
@@ -19,7 +20,7 @@ const (
 	minSilence = time.Second
 
 	latestFirst  = " ORDER BY started DESC, token DESC, lock_key DESC"
-	silentReason = "its holder stopped without a release"
+	silentReason = "no end was recorded; the holder was killed or could not reach the journal"
 )
 
 // History implements history.Reader.
@@ -155,13 +156,12 @@ func anyOf(conditions []string) string {
 }
 
 func (s *selection) otherFilters() (filters []string) {
-	q, contains := s.q, s.j.dialect.Contains
+	q := s.q
 	if q.Holder != "" {
-		filters = append(filters, fmt.Sprintf(contains, "folded_holder", s.arg(fold(q.Holder))))
+		filters = append(filters, s.holderContains(q.Holder))
 	}
 	if q.Search != "" {
-		arg := s.arg(fold(q.Search))
-		filters = append(filters, anyOf([]string{fmt.Sprintf(contains, "folded_key", arg), fmt.Sprintf(contains, "folded_holder", arg)}))
+		filters = append(filters, anyOf([]string{s.contains("folded_key", q.Search), s.holderContains(q.Search)}))
 	}
 	if !q.Until.IsZero() {
 		filters = append(filters, fmt.Sprintf("started <= %d", q.Until.UnixMicro()))
@@ -172,6 +172,19 @@ func (s *selection) otherFilters() (filters []string) {
 			s.after.Start.UnixMicro(), s.after.Token, s.arg(text(s.after.Key))))
 	}
 	return filters
+}
+
+func (s *selection) contains(column, part string) string {
+	return fmt.Sprintf(s.j.dialect.Contains, column, s.arg(fold(part)))
+}
+
+// holderContains matches part as it is, and as the command stores it in a label.
+func (s *selection) holderContains(part string) string {
+	conditions := []string{s.contains("folded_holder", part)}
+	if label := setting.Label(part); label != part && label != "" {
+		conditions = append(conditions, s.contains("folded_holder", label))
+	}
+	return anyOf(conditions)
 }
 
 // spanSQL selects the matching holds of one class.

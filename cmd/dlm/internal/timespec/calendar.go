@@ -9,10 +9,15 @@ import (
 	"time"
 )
 
+const monthName = `(?:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)`
+
 var (
 	leadingDate  = regexp.MustCompile(`(?i)^(today|yesterday|\d{4}[-/]\d\d?[-/]\d\d?)(?:,? at |,? |[t_]|$)`)
 	trailingDate = regexp.MustCompile(`(?i) (today|yesterday)$`)
-	clockTime    = regexp.MustCompile(`(?i)^(\d\d?)(?::(\d\d)(?::(\d\d)(?:[.,](\d{1,9}))?)?)?(?: ?([ap])\.? ?m\b\.?)? ?`)
+	// namedDate is a date as date(1) and syslog print it. The year can follow the time and the zone.
+	namedDate = regexp.MustCompile(`(?i)^(?:(?:mon|tue|wed|thu|fri|sat|sun),? )?(` + monthName + ` \d\d?|\d\d? ` + monthName + `)` +
+		`(?:,?( \d{4}))?(?:,? (.*?))??( \d{4})?$`)
+	clockTime = regexp.MustCompile(`(?i)^(\d\d?)(?::(\d\d)(?::(\d\d)(?:[.,](\d{1,9}))?)?)?(?: ?([ap])\.? ?m\b\.?)? ?`)
 	// Go prints an abbreviation after the offset.
 	zoneOffset   = regexp.MustCompile(`(?i)^(?:utc|gmt)? ?([+-])(\d\d?)(?::?([0-5]\d))?(?: [a-z]{3,5}| [+-]\d+)?$`)
 	abbreviation = regexp.MustCompile(`^[A-Z]{3,5}$`)
@@ -24,6 +29,8 @@ func parseCalendar(text string, now time.Time) (Period, error) {
 	var date string
 	if m := leadingDate.FindStringSubmatch(text); m != nil {
 		date, text = m[1], text[len(m[0]):]
+	} else if m := namedDate.FindStringSubmatch(text); m != nil {
+		date, text = m[1]+m[2]+m[4], m[3]
 	} else if m := trailingDate.FindStringSubmatch(text); m != nil {
 		date, text = m[1], strings.TrimSuffix(text, m[0])
 	}
@@ -116,11 +123,18 @@ func parseDate(text string, now time.Time) (time.Time, error) {
 	case "yesterday":
 		return dateOf(now).AddDate(0, 0, -1), nil
 	}
-	day, err := time.Parse("2006-1-2", strings.ReplaceAll(text, "/", "-"))
-	if err != nil {
-		return time.Time{}, errors.New("there is no such date; write YEAR-MONTH-DAY")
+	for _, layout := range []string{"2006-1-2", "Jan 2 2006", "2 Jan 2006"} {
+		if day, err := time.Parse(layout, strings.ReplaceAll(text, "/", "-")); err == nil {
+			return day, nil
+		}
+		// Without a year, it is the latest such date. Leap days are up to 8 years apart.
+		for year := now.Year(); year >= now.Year()-8; year-- {
+			if day, err := time.Parse(layout, fmt.Sprint(text, " ", year)); err == nil && !day.After(dateOf(now)) {
+				return day, nil
+			}
+		}
 	}
-	return day, nil
+	return time.Time{}, errors.New("there is no such date; write YEAR-MONTH-DAY")
 }
 
 // instants returns the times, in order, at which the clocks of a zone show what wall
