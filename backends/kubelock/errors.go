@@ -84,7 +84,7 @@ func (s *status) Error() string {
 func notGraphic(r rune) bool { return !unicode.IsGraphic(r) }
 
 // rejection returns the error for a response that is not a success.
-func (c *client) rejection(resp *http.Response) error {
+func (c *client) rejection(ctx context.Context, resp *http.Response) error {
 	code, body, s := resp.StatusCode, httpreply.Body(resp), new(status)
 	if code == http.StatusTooManyRequests { // the API server's own has no Status either
 		detail := fmt.Sprintf("the API server or a proxy is overloaded, and asks for a pause of %v", max(retryAfter(resp), 0))
@@ -111,6 +111,10 @@ func (c *client) rejection(resp *http.Response) error {
 	case forbidden && strings.Contains(s.Message, " quota: "):
 		return refused(ProblemQuota, s, "raise count/leases.%s in the ResourceQuota of namespace %s", group, c.namespace)
 	case forbidden && strings.Contains(s.Message, " cannot "):
+		if c.starting(ctx) {
+			detail := "the API server is not ready, and may not know its Roles yet; if this lasts, " + roleFix(c.namespace)
+			return storeerr.NotApplied(&ServerError{Problem: ProblemPermission, Detail: detail, Err: s})
+		}
 		return refused(ProblemPermission, s, "%s", roleFix(c.namespace))
 	case code == http.StatusConflict, code == http.StatusGone: // a quota's own conflict; an expired listing
 		return storeerr.NotApplied(fmt.Errorf("kubelock: %w", s))
@@ -118,6 +122,17 @@ func (c *client) rejection(resp *http.Response) error {
 		return refused(ProblemRejected, s, "check the cluster's admission policies and webhooks for Leases")
 	}
 	return fmt.Errorf("kubelock: the API server failed: %w", s)
+}
+
+// starting reports whether the API server fails its readiness check. Until it has loaded
+// its Roles, it forbids that too.
+func (c *client) starting(ctx context.Context) bool {
+	resp, err := c.send(ctx, request{http.MethodGet, "/readyz", nil})
+	if err != nil {
+		return false
+	}
+	defer resp.Body.Close()
+	return resp.StatusCode == http.StatusForbidden || resp.StatusCode == http.StatusInternalServerError
 }
 
 func roleFix(namespace string) string {

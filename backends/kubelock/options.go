@@ -35,9 +35,9 @@ func (opts *Options) withDefaults() (Options, error) {
 	case o.Namespace == "":
 		return o, pkg.Invalidf("Options.Namespace is empty")
 	case !dnsLabel.MatchString(o.Namespace):
-		return o, pkg.Invalidf("Options.Namespace is %q, %s", o.Namespace, rule)
+		return o, pkg.Invalidf("the namespace is %q, %s", o.Namespace, rule)
 	case !dnsLabel.MatchString(o.Prefix):
-		return o, pkg.Invalidf("Options.Prefix is %q, %s", o.Prefix, rule)
+		return o, pkg.Invalidf("the prefix is %q, %s", o.Prefix, rule)
 	}
 	return o, nil
 }

@@ -72,7 +72,7 @@ func (c *client) call(ctx context.Context, req request, result object, kinds ...
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode/100 != 2 {
-		return resp.Header, c.rejection(resp)
+		return resp.Header, c.rejection(ctx, resp)
 	}
 	body, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
 	if err != nil {

@@ -55,6 +55,16 @@ func rejecting(code int, resource, message string) transport {
 	return responding(code, fmt.Sprintf(`{"kind":"Status","code":%d,"message":%q,"details":{"kind":%q}}`, code, message, resource))
 }
 
+// forbidding denies access to Leases, and responds to /readyz with a status.
+func forbidding(readiness int) transport {
+	return func(req *http.Request) (*http.Response, error) {
+		if req.URL.Path == "/readyz" {
+			return response(readiness, ""), nil
+		}
+		return rejecting(403, "leases", `User "u" cannot update resource`)(req)
+	}
+}
+
 // leaseJSON returns the Lease of a key. more is added to its metadata.
 func leaseJSON(key, more string) string {
 	return fmt.Sprintf(`{"kind":"Lease","metadata":{"name":%q,"uid":"u1","resourceVersion":"7","annotations":{%q:%q,%q:"{}"}%s}}`,
@@ -95,7 +105,9 @@ func TestFailures(t *testing.T) {
 		"wrong path":        {rejecting(404, "", "not found"), "refused", "no Lease API"},
 		"no namespace":      {rejecting(404, "namespaces", "not found"), "refused", "kubectl create namespace ns"},
 		"bad token":         {rejecting(401, "", "Unauthorized"), "refused", "authentication.*renew"},
-		"no verb":           {rejecting(403, "leases", `User "u" cannot update resource`), "refused", "Role.*cannot update"},
+		"no verb":           {forbidding(200), "refused", "Role.*cannot update"},
+		"no Roles yet":      {forbidding(403), "not applied", "not ready.*Role"},
+		"not ready":         {forbidding(500), "not applied", "not ready.*Role"},
 		"webhook":           {rejecting(400, "", "denied\u202e\nx"), "refused", "webhooks.*denied x$"},
 		"quota's conflict":  {rejecting(409, "resourcequotas", "modified"), "not applied", "modified"},
 		"throttled":         {responding(429, "Too many requests"), "not applied", "throttled"},
@@ -339,8 +351,8 @@ func TestBadArguments(t *testing.T) {
 		{server, Options{}, "Options.Namespace is empty"},
 		{"127.0.0.1:1", Options{Namespace: "ns"}, "https://HOST"},
 		{"https://u:S3CRET@127.0.0.1:1", Options{Namespace: "ns"}, "https://HOST"},
-		{server, Options{Namespace: "../x"}, "Options.Namespace"},
-		{server, Options{Namespace: "ns", Prefix: "App"}, "Options.Prefix"},
+		{server, Options{Namespace: "../x"}, "the namespace is"},
+		{server, Options{Namespace: "ns", Prefix: "App"}, "the prefix is"},
 		{server, Options{Namespace: "ns", ClockSkew: -1}, "Options.ClockSkew"},
 		{server, Options{Namespace: "ns", LivenessWindow: 1}, "LivenessWindow"},
 	} {

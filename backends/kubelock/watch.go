@@ -45,7 +45,7 @@ func (s *store) Watch(ctx context.Context, key string, handle func(cas.Record)) 
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		return s.rejection(resp)
+		return s.rejection(ctx, resp)
 	}
 	for events := json.NewDecoder(resp.Body); ; {
 		var event struct {

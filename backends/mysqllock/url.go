@@ -194,6 +194,10 @@ func takeDriverParams(u *storeurl.URL) *mysql.Config {
 	config, dsn := mysql.NewConfig(), "/?"
 	for _, name := range slices.Sorted(maps.Keys(u.Params)) {
 		value, _ := u.Take(name)
+		if slices.Contains([]string{"useSSL", "requireSSL", "sslMode"}, name) {
+			u.Failf("parameter %s is JDBC's; write tls=true or tls=false", name)
+			continue
+		}
 		if !paramName.MatchString(name) || name == "strict" { // the driver panics on this one
 			u.Failf("unknown parameter %q", name)
 			continue

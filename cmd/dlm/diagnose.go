@@ -112,6 +112,8 @@ func probeAddr(ctx context.Context, store *dlmurl.Store, addr string) string {
 		return addr + " expects TLS; add an s to the URL's scheme, as in dlms://, rediss:// or etcds://"
 	case store.TLS == nil, err == nil:
 		return ""
+	case store.Name == "kubernetes": // the URL has no TLS settings
+		return fmt.Sprintf("TLS handshake with %s failed (%s); check the API server and the kubeconfig", addr, plainError(err))
 	case untrusted:
 		return fmt.Sprintf("TLS handshake with %s failed (%v); check the URL's ca and server_name parameters", addr, err)
 	}

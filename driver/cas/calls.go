@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 	"unicode/utf8"
 
 	"github.com/go-dlm/dlm/driver"
@@ -13,27 +14,32 @@ import (
 // maxConcurrent bounds the requests of one renewal batch or cleanup.
 const maxConcurrent = 16
 
-// Acquire implements [driver.Backend].
+// Acquire implements [driver.Backend]. If other clients' writes take up a quarter of the
+// context's time, it can refuse a held key without a ticket.
 func (b *Backend) Acquire(ctx context.Context, req driver.Request) (driver.Lease, error) {
-	return b.acquire(ctx, req, func(s *step, req driver.Request) (driver.Lease, error) {
+	var patience time.Duration
+	if deadline, ok := ctx.Deadline(); ok {
+		patience = max(time.Until(deadline)/4, longestPause)
+	}
+	return b.acquire(ctx, req, patience, func(s *step, req driver.Request) (driver.Lease, error) {
 		return s.rules.Acquire(req, b.life)
 	})
 }
 
 // Resize implements [driver.Resizer].
 func (b *Backend) Resize(ctx context.Context, req driver.Request, from int) (driver.Lease, error) {
-	return b.acquire(ctx, req, func(s *step, req driver.Request) (driver.Lease, error) {
+	return b.acquire(ctx, req, 0, func(s *step, req driver.Request) (driver.Lease, error) {
 		return s.rules.Resize(req, from, b.life)
 	})
 }
 
 func (b *Backend) acquire(
-	ctx context.Context, req driver.Request, rule func(*step, driver.Request) (driver.Lease, error),
+	ctx context.Context, req driver.Request, patience time.Duration, rule func(*step, driver.Request) (driver.Lease, error),
 ) (driver.Lease, error) {
 	if !utf8.ValidString(req.Owner) {
 		return driver.Lease{}, b.name.Invalidf("owner %q is not UTF-8", req.Owner)
 	}
-	c := &call{owner: req.Owner, manager: req.Manager, enqueue: req.Enqueue}
+	c := &call{owner: req.Owner, manager: req.Manager, enqueue: req.Enqueue, patience: patience}
 	req.Manager, req.Party = b.id, ""
 	c.apply = func(s *step) (r result) {
 		req, own := req, s.Find(req.Key, req.Owner)

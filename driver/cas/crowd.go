@@ -141,6 +141,12 @@ func (s *step) slowPause(e *entry) time.Duration {
 	return min(min(e.TTL/10*7, slowPauseRoundTrips*roundTrip)-overdue, e.pauseLength())
 }
 
+// likelyStale reports whether other clients' waiters may well have written since a view was
+// seen. A read is then cheaper than a write that fails.
+func (b *Backend) likelyStale(v *view) bool {
+	return b.now()-v.seen > b.opts.PollInterval && slices.ContainsFunc(v.Tickets, func(e entry) bool { return e.Client != b.id })
+}
+
 // admit refuses a new owner that would overfill the record, which could then not be renewed.
 func (s *step) admit(req driver.Request) error {
 	if !req.Enqueue && req.Mode == driver.Exclusive && req.Limit == 1 && len(s.Records(s.key)) > 0 {

@@ -161,6 +161,30 @@ func TestDistantReaderSeesShortHandOver(t *testing.T) {
 	})
 }
 
+// A rival's write comes between each read and write of the waiter, for a minute.
+func TestWaiterThatLosesEveryRaceDoesNotFail(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer()
+		rival, end := s.open(t), time.Now().Add(time.Minute)
+		lease := acquire(t, rival, "k", "rival", time.Minute)
+		backend := open(t, &conn{server: s, delay: 50 * time.Millisecond, onPut: func(_ cas.Write, send func() (cas.Record, error)) (cas.Record, error) {
+			if lease.TTL = time.Until(end); lease.TTL > 0 {
+				_ = extend(context.Background(), rival, lease)
+			}
+			return send()
+		}}, cas.Options{})
+		m, err := dlm.NewManager(backend, &dlm.LockConfig{MaxRetries: 1})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer m.Close(t.Context())
+		if _, err := m.AcquireLock(t.Context(), "k", time.Minute); err != nil || time.Now().Before(end) {
+			t.Errorf("AcquireLock returned %v early: %v", time.Until(end), err)
+		}
+	})
+}
+
 func TestPollAfterResizeWritesNothing(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -38,11 +38,21 @@ type key struct {
 type call struct {
 	owner, manager           string
 	enqueue, renewal, forced bool
-	apply                    func(*step) result
+	// patience is how long a request that finds the key held tries to write its ticket, or 0.
+	patience time.Duration
+	apply    func(*step) result
 
 	ctx  context.Context
 	made time.Duration
 	done chan result // capacity 1
+}
+
+// deliver passes on a call's first result.
+func (c *call) deliver(r result) {
+	select {
+	case c.done <- r:
+	default:
+	}
 }
 
 type result struct {
@@ -136,7 +146,7 @@ func (k *key) finish(a *attempt, err error) {
 	k.conflicts = 0
 	for i, c := range a.calls {
 		if err != nil {
-			c.done <- result{err: a.errorFor(c, err)}
+			c.deliver(result{err: a.errorFor(c, err)})
 			continue
 		}
 		if r := a.results[i]; c.enqueue && errors.Is(r.err, driver.ErrHeld) {
@@ -146,9 +156,30 @@ func (k *key) finish(a *attempt, err error) {
 	if err == nil {
 		k.notify()
 		for i, c := range a.calls {
-			c.done <- a.results[i]
+			c.deliver(a.results[i])
 		}
 	}
+}
+
+// refuseImpatient ends the requests of a failed attempt that found the key held, and cannot
+// wait this much longer for their tickets. Their managers ask again at the next poll, so a
+// crowd causes no timeouts. It reports whether any calls remain.
+func (k *key) refuseImpatient(a *attempt, wait time.Duration) (more bool) {
+	k.b.mu.Lock()
+	defer k.b.mu.Unlock()
+	var refused []*call
+	for i, c := range a.calls {
+		held, ok := errors.AsType[*driver.HeldError](a.results[i].err)
+		if ok && c.patience > 0 && k.b.now()+wait > c.made+c.patience {
+			if held.Ticket > a.view.LastTicket { // it was not stored
+				held.Ticket = 0
+			}
+			refused = append(refused, c)
+			c.deliver(a.results[i])
+		}
+	}
+	k.remove(refused)
+	return len(k.calls) > 0
 }
 
 // install makes v the key's view, unless a later one arrived during its request.

@@ -19,7 +19,8 @@ type attempt struct {
 	calls  []*call                  // changed only under Backend.mu
 	asked  map[string]time.Duration // when each local waiter last asked
 
-	fresh   bool // the view was read after the calls were made
+	fresh   bool  // the view was read after the calls were made
+	view    *view // to which the calls were last applied
 	at      time.Duration
 	results []result
 	writeID string
@@ -45,11 +46,11 @@ func (k *key) serve() {
 		switch {
 		case errors.Is(err, errPaused):
 			failed = a
-			k.sleep(a.pause + rand.N(a.pause/4+1))
+			k.wait(a, a.pause+rand.N(a.pause/4+1))
 		case errors.Is(err, ErrConflict):
 			if failed = a; a.fresh {
 				losses++
-				k.sleep(k.backoff(a, losses, k.b.now()-started))
+				k.wait(a, k.backoff(a, losses, k.b.now()-started))
 			}
 		default:
 			failed, losses = nil, 0
@@ -122,7 +123,7 @@ func (a *attempt) errorFor(c *call, err error) error {
 func (k *key) try(a, failed *attempt) (err error) {
 	defer k.b.name.Recover(&err)
 	v := k.b.cachedView(k.name)
-	if v == nil || failed != nil {
+	if v == nil || failed != nil || k.b.likelyStale(v) {
 		if v, err = k.refresh(a); err != nil {
 			return err
 		}
@@ -167,7 +168,7 @@ func (k *key) try(a, failed *attempt) (err error) {
 
 func (k *key) apply(a *attempt, v *view) *step {
 	s := k.b.newStep(k.name, v, k.spare)
-	a.at, a.results = s.now, make([]result, len(a.calls))
+	a.view, a.at, a.results = v, s.now, make([]result, len(a.calls))
 	for i, c := range a.calls {
 		s.called, s.yields = c.made, s.yields || v.yields(c)
 		if a.results[i] = c.apply(s); c.enqueue {
@@ -234,7 +235,11 @@ func (k *key) backoff(a *attempt, losses int, took time.Duration) time.Duration 
 	return rand.N(min(took*time.Duration(rounds), max(k.b.life/4, 2*took)) + 1)
 }
 
-func (k *key) sleep(d time.Duration) {
+// wait sleeps between two attempts, unless no call is left to wait.
+func (k *key) wait(a *attempt, d time.Duration) {
+	if !k.refuseImpatient(a, d) {
+		return
+	}
 	select {
 	case <-time.After(d):
 	case <-k.hurry:

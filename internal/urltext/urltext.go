@@ -47,7 +47,7 @@ func Normalize(text string, env setting.Env) (scheme, normalized string, err err
 
 // ErrNoScheme reports text that is neither a URL nor a path.
 var ErrNoScheme = errors.New("the URL has no scheme; write redis://HOST:PORT, postgres://HOST:PORT/DATABASE, " +
-	"etcd://HOST:PORT, consul://HOST:PORT or zk://HOST:PORT, or the absolute path of a file")
+	"mysql://HOST:PORT/DATABASE, kubernetes://NAMESPACE, etcd://HOST:PORT, consul://HOST:PORT or zk://HOST:PORT, or the absolute path of a file")
 
 // trim removes what environment files and copying leave around a URL. Left in
 // place, it would become part of a path or prefix and select different locks.
