@@ -20,7 +20,9 @@ type mysqlPair struct {
 
 func mysqlWith(start func(servers.TB, ...string) *servers.MySQL) func(*Env) *Deployment {
 	return func(e *Env) *Deployment {
-		p := &mysqlPair{e, start(e, servers.SemiSync...), start(e, "--read-only")}
+		// MariaDB times its writes by the wall clock, and would abort when that steps forward.
+		const patient = "--loose-innodb-fatal-semaphore-wait-threshold=4294967295"
+		p := &mysqlPair{e, start(e, append([]string{patient}, servers.SemiSync...)...), start(e, patient, "--read-only")}
 		p.replica.Follow(p.primary)
 		schema, err := mysqllock.SchemaSQL(nil)
 		e.Must(err)
