@@ -195,7 +195,8 @@ type Properties struct {
 // Backend is one client of a lock store.
 type Backend interface {
 	// Acquire grants the key or returns a [*HeldError]. If a refused request has Enqueue
-	// set, the owner has a ticket afterwards.
+	// set, the owner has a ticket afterwards. Only if contention keeps a backend from storing
+	// it in time may it refuse without one; the position is then a guess, and above 1.
 	//
 	// Acquire is idempotent per owner. If the owner holds the key, it returns the same
 	// token, renews the grant for at least the TTL, and confirms a hand-over. If the

@@ -174,6 +174,12 @@ func TestWaiterThatLosesEveryRaceDoesNotFail(t *testing.T) {
 			}
 			return send()
 		}}, cas.Options{})
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		_, err := enqueue(ctx, backend, "waiter")
+		if held, ok := errors.AsType[*driver.HeldError](err); !ok || held.Ticket != 0 || held.Position != 2 {
+			t.Errorf("Acquire: %#v", err)
+		}
 		m, err := dlm.NewManager(backend, &dlm.LockConfig{MaxRetries: 1})
 		if err != nil {
 			t.Fatal(err)

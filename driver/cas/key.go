@@ -171,8 +171,8 @@ func (k *key) refuseImpatient(a *attempt, wait time.Duration) (more bool) {
 	for i, c := range a.calls {
 		held, ok := errors.AsType[*driver.HeldError](a.results[i].err)
 		if ok && c.patience > 0 && k.b.now()+wait > c.made+c.patience {
-			if held.Ticket > a.view.LastTicket { // it was not stored
-				held.Ticket = 0
+			if held.Ticket > a.view.LastTicket { // it was not stored, so it must not pass for the head
+				held.Ticket, held.Position = 0, held.Position+1
 			}
 			refused = append(refused, c)
 			c.deliver(a.results[i])
