@@ -14,8 +14,8 @@ python := "$$('$(CURDIR)/scripts/python-tools.sh')/python"
 ruff := cd clients/python && $(python) -m ruff --config pyproject.toml
 python_sources := . ../../examples/python
 npm := npm --prefix clients/typescript
-# The build tags of the code that `make test` leaves out.
-tags := -tags long,compat,clientgo
+# The build tags of tests that `make test` leaves out.
+tags := -tags long,compat
 
 # Options of the targets below.
 B ?=
@@ -146,6 +146,7 @@ lint: tools
 	@unformatted=$$('$(bin)/gofumpt' -l .); \
 	if [ -n "$$unformatted" ]; then printf 'not formatted, run make format:\n%s\n' "$$unformatted"; exit 1; fi
 	go vet $(tags) work
+	go vet -tags clientgo ./tests/bench
 	go vet $(tags) -vettool='$(bin)/dlmvet' work
 	'$(bin)/staticcheck' $(tags) -checks all work
 	'$(bin)/revive' -config tools/revive.toml -exclude clients/... ./...
