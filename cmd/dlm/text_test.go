@@ -101,9 +101,21 @@ func TestDocumentedURLsParse(t *testing.T) {
 	if len(blocks) < 6 {
 		t.Fatalf("found %d blocks: %v", len(blocks), err)
 	}
+	kubeconfig := filepath.Join(t.TempDir(), "kubeconfig")
+	const cluster = `{"current-context": "prod", "contexts": [{"name": "prod", "context": {"cluster": "c"}}],
+		"clusters": [{"name": "c", "cluster": {"server": "https://127.0.0.1:1"}}]}`
+	if err := os.WriteFile(kubeconfig, []byte(cluster), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	env := func(name string) (string, bool) {
+		if name == "KUBECONFIG" {
+			return kubeconfig, true
+		}
+		return os.LookupEnv(name)
+	}
 	for _, block := range blocks {
 		for url := range strings.Lines(block[1]) {
-			if _, err := dlmurl.Parse(url, nil); err != nil {
+			if _, err := dlmurl.Parse(url, env); err != nil {
 				t.Errorf("%q: %v", url, err)
 			}
 		}

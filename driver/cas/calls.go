@@ -14,7 +14,7 @@ import (
 // maxConcurrent bounds the requests of one renewal batch or cleanup.
 const maxConcurrent = 16
 
-// Acquire implements [driver.Backend]. If other clients' writes take up a quarter of the
+// Acquire implements [driver.Backend]. If a crowd's writes take up a quarter of the
 // context's time, it can refuse a held key without a ticket.
 func (b *Backend) Acquire(ctx context.Context, req driver.Request) (driver.Lease, error) {
 	var patience time.Duration

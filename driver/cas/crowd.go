@@ -15,6 +15,8 @@ const (
 	// frontClients is how many clients at the front of a queue watch its record, and have
 	// tickets of the usual life. Those of each further group of this size last once more.
 	frontClients = 16
+	// A key is crowded if it has this many tickets, or a writer loses this often in a row.
+	crowdTickets, crowdConflicts = 8, 4
 	// writesBeforePause is how many writes may pass an overdue renewal before waiters pause.
 	writesBeforePause = 8
 	longestPause      = time.Second

@@ -191,6 +191,26 @@ func TestWaiterThatLosesEveryRaceDoesNotFail(t *testing.T) {
 	})
 }
 
+func TestSlowWaiterGetsItsTicket(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := &conn{server: newServer(), delay: 300 * time.Millisecond}
+		holder := c.open(t)
+		lease := acquire(t, holder, "k", "a", time.Minute)
+		c.onPut = func(_ cas.Write, send func() (cas.Record, error)) (cas.Record, error) {
+			c.onPut = nil
+			_ = extend(t.Context(), holder, lease)
+			return send()
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		_, err := enqueue(ctx, open(t, c, cas.Options{}), "waiter")
+		if held, ok := errors.AsType[*driver.HeldError](err); !ok || held.Ticket == 0 {
+			t.Errorf("Acquire: %#v", err)
+		}
+	})
+}
+
 func TestPollAfterResizeWritesNothing(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

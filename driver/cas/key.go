@@ -167,6 +167,9 @@ func (k *key) finish(a *attempt, err error) {
 func (k *key) refuseImpatient(a *attempt, wait time.Duration) (more bool) {
 	k.b.mu.Lock()
 	defer k.b.mu.Unlock()
+	if len(a.view.Tickets) < crowdTickets && k.conflicts < crowdConflicts {
+		return true // the store is only slow, and a few waiters should keep their order
+	}
 	var refused []*call
 	for i, c := range a.calls {
 		held, ok := errors.AsType[*driver.HeldError](a.results[i].err)
