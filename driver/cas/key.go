@@ -38,7 +38,7 @@ type key struct {
 type call struct {
 	owner, manager           string
 	enqueue, renewal, forced bool
-	// patience is how long a request that finds the key held tries to write its ticket, or 0.
+	// patience is a quarter of the call's time if it may be refused without a ticket, or 0.
 	patience time.Duration
 	apply    func(*step) result
 
@@ -167,13 +167,14 @@ func (k *key) finish(a *attempt, err error) {
 func (k *key) refuseImpatient(a *attempt, wait time.Duration) (more bool) {
 	k.b.mu.Lock()
 	defer k.b.mu.Unlock()
+	quarters := time.Duration(1)
 	if len(a.view.Tickets) < crowdTickets && k.conflicts < crowdConflicts {
-		return true // the store is only slow, and a few waiters should keep their order
+		quarters = 3 // the store is only slow, and a few waiters should keep their order
 	}
 	var refused []*call
 	for i, c := range a.calls {
 		held, ok := errors.AsType[*driver.HeldError](a.results[i].err)
-		if ok && c.patience > 0 && k.b.now()+wait > c.made+c.patience {
+		if ok && c.patience > 0 && k.b.now()+wait > c.made+quarters*c.patience {
 			if held.Ticket > a.view.LastTicket { // it was not stored, so it must not pass for the head
 				held.Ticket, held.Position = 0, held.Position+1
 			}
