@@ -19,7 +19,7 @@ const maxConcurrent = 16
 func (b *Backend) Acquire(ctx context.Context, req driver.Request) (driver.Lease, error) {
 	var patience time.Duration
 	if deadline, ok := ctx.Deadline(); ok {
-		patience = max(time.Until(deadline)/4, longestPause)
+		patience = time.Until(deadline) / 4
 	}
 	return b.acquire(ctx, req, patience, func(s *step, req driver.Request) (driver.Lease, error) {
 		return s.rules.Acquire(req, b.life)
