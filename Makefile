@@ -50,10 +50,11 @@ test: test-clients test-packages ## unit, conformance and safety tests on real s
 
 .PHONY: test-packages
 test-packages: servers client-tools
-	$(gotest) -count 1 -timeout 10m -p 2 -skip '^TestFaultTable$$' work
+	$(gotest) -count 1 -timeout 10m -p 2 -skip '^(TestFaultTable|TestMySQLCrowd)$$' work
 
 .PHONY: test-faults
-test-faults: servers # runs alone: beside another package's compiler and servers, its clients time out
+test-faults: servers # these run alone: beside another package's compiler and servers, their clients time out
+	$(gotest) -count 1 -timeout 10m -run '^TestMySQLCrowd$$' ./tests/cmd
 	$(gotest) -count 1 -timeout 10m -run '^TestFaultTable$$' ./tests/faulttable
 
 .PHONY: test-clients
