@@ -210,7 +210,13 @@ func TestEndsOfHolds(t *testing.T) {
 				tt.run(f, f.acquire(f.daemon, "a", nil))
 				time.Sleep(time.Hour)
 				synctest.Wait()
-				if want := strings.Split("a starts 0s waited 0s; "+tt.want, "; "); !slices.Equal(f.lines, want) {
+				// A hand-over's event can overtake the response to the release, so only the
+				// records of one owner have an order. Owners are single letters.
+				want := strings.Split("a starts 0s waited 0s; "+tt.want, "; ")
+				for _, lines := range [][]string{f.lines, want} {
+					slices.SortStableFunc(lines, func(a, b string) int { return strings.Compare(a[:1], b[:1]) })
+				}
+				if !slices.Equal(f.lines, want) {
 					t.Errorf("recorded %q, want %q", f.lines, want)
 				}
 			})
