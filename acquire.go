@@ -150,9 +150,8 @@ func (a *acquisition) send(ctx context.Context) (granted driver.Lease, err error
 	m := a.m
 	err = m.callStore(ctx, "acquire", a.req.Key, func(ctx context.Context) (err error) {
 		if a.queued && m.props.LivenessWindow > 0 {
-			// A refresh that hangs must be retried before the ticket expires.
 			var cancel context.CancelFunc
-			ctx, cancel = context.WithTimeout(ctx, m.policy.RefreshInterval())
+			ctx, cancel = m.refreshContext(ctx)
 			defer cancel()
 		}
 		if a.oldLimit != 0 {
@@ -209,7 +208,11 @@ func (a *acquisition) afterFailure(ctx context.Context, err error) (*grant, erro
 	if unrecoverable(err) || permanent(err) && !a.queued || m.policy.RetriesExhausted(a.failures) {
 		return nil, err
 	}
-	sleep(ctx, m.ctx, m.policy.Backoff(a.failures))
+	delay := m.retryDelay(err, a.failures)
+	if a.queued {
+		delay = min(delay, m.policy.RefreshInterval()) // a longer pause could cost the ticket
+	}
+	sleep(ctx, m.ctx, delay)
 	return nil, a.ended(ctx)
 }
 

@@ -39,8 +39,15 @@ type storeCall struct {
 
 // begin returns the context of a new call. finish must follow.
 func (s *storeCalls) begin(ctx context.Context) *storeCall {
-	c := &storeCall{ctx: ctx, deadline: time.Now().Add(s.timeout)}
+	c := newStoreCall(ctx, s.timeout)
 	s.add(c)
+	return c
+}
+
+// newStoreCall returns a context that ends with ctx. Ending it after the timeout is up
+// to the caller.
+func newStoreCall(ctx context.Context, timeout time.Duration) *storeCall {
+	c := &storeCall{ctx: ctx, deadline: time.Now().Add(timeout)}
 	if ctx.Done() != nil {
 		if ctx.Err() != nil {
 			c.callerEnded()
@@ -66,7 +73,7 @@ func (s *storeCalls) add(c *storeCall) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
-		c.err = context.Canceled
+		c.end(context.Canceled)
 		return
 	}
 	if c.prev = s.last; c.prev != nil {

@@ -137,7 +137,7 @@ func (m *Manager) withdraw(ctx context.Context, req *driver.Request) error {
 		return nil
 	}
 	m.observe(Event{Kind: EventStoreError, Op: "withdraw", Key: req.Key, Err: err})
-	giveUp := m.giveUp(m.clock.now() + max(req.TTL, 2*m.props.LivenessWindow) + m.cfg.CallTimeout)
+	giveUp := m.giveUp(m.clock.now() + max(req.TTL, 2*m.props.LivenessWindow) + m.timeouts.current().timeout)
 	m.cleanLater(leftover{lease: anyToken, giveUp: giveUp})
 	return fmt.Errorf("%w: withdrawal: %w", ErrIndeterminate, err)
 }

@@ -57,7 +57,7 @@ func (m *Manager) close(ctx context.Context) error {
 	}
 	defer cancel()
 	m.cancel(ErrClosed)
-	m.storeCalls.close()
+	m.timeouts.close()
 
 	for _, s := range held.sections {
 		go s.releaseAfterExit()
@@ -166,9 +166,13 @@ func (m *Manager) releaseEnded(ctx context.Context, g *grant) error {
 	err := g.awaitIdle(ctx)
 	lease, expiry := g.storeLease(), m.giveUp(g.state.StoreExpiry())
 	m.mu.Unlock()
-	if m.clock.now() >= expiry {
+	left := expiry - m.clock.now()
+	if left <= 0 {
 		return nil // it has expired in the store
 	}
+	// A slow store gets more than the usual time only while the lease lasts.
+	ctx, cancel := context.WithTimeout(ctx, max(left, m.cfg.CallTimeout))
+	defer cancel()
 	e := g.event(EventReleased, lease.Mode, lease.TTL)
 	if err == nil {
 		err = m.releaseOnce(ctx, lease)

@@ -36,7 +36,10 @@ type LockConfig struct {
 	// gives up. A negative value retries until the context ends. Defaults to 10,
 	// which takes about 8s with the default RetryInterval.
 	MaxRetries int
-	// CallTimeout limits each request to the store. Defaults to 5s.
+	// CallTimeout limits each request to the store, except automatic renewals. A
+	// renewal without a response is repeated after this time, but its first request
+	// stays open until the lock's deadline. Defaults to 5s, and to 10s while
+	// requests take more than half of that.
 	CallTimeout time.Duration
 	// MaxHold limits how long a lock can be held, renewals included. The lock is
 	// then lost with [ReasonMaxHold] and released. Defaults to no limit.

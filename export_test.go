@@ -36,6 +36,7 @@ func SetWallClock(m *Manager, d time.Duration) {
 func NoJitter(m *Manager) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.policy.Haste = 0
 	m.policy.Rand = func(time.Duration) time.Duration { return 0 }
 }
 
@@ -49,7 +50,7 @@ func Idle(m *Manager) bool {
 	defer m.mu.Unlock()
 	m.cleaner.mu.Lock()
 	defer m.cleaner.mu.Unlock()
-	if r := &m.renewer; r.healthy.inFlight+r.retrying.inFlight+r.isolated.inFlight != 0 {
+	if r := &m.renewer; r.healthy.inFlight+r.retrying.inFlight+r.isolated.inFlight+len(r.overdue) != 0 {
 		return false
 	}
 	return len(m.grants) == 0 && len(m.waiters) == 0 && len(m.pollers) == 0 && len(m.owned) == 0 && len(m.keeper.timers) == 0 &&

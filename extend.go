@@ -38,7 +38,7 @@ func (m *Manager) extend(ctx context.Context, l *Lock, ttl time.Duration) error 
 		defer m.mu.Unlock()
 		return l.err
 	}
-	callCtx, cancel := context.WithTimeout(ctx, g.state.ExtendTimeout(now))
+	callCtx, cancel := context.WithTimeout(ctx, g.state.ExtendTimeout(now, m.timeouts.current().timeout))
 	defer cancel()
 	g.beginRequest(cancel)
 	batch := []driver.Renewal{{Lease: g.storeLease(), Err: errNoResult}}
@@ -59,7 +59,7 @@ func (m *Manager) extend(ctx context.Context, l *Lock, ttl time.Duration) error 
 	if err == nil {
 		g.state.AllowExtension(termOf(&result.Lease, sent))
 	}
-	m.renewer.applyResult(g, result, sent, m.clock.now())
+	m.renewer.applyResult(g, result, sent, m.clock.now(), true)
 	switch {
 	case l.err != nil:
 		return l.err

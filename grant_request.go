@@ -6,17 +6,19 @@ import (
 )
 
 // requestGrace is how long a call waits for a grant's request in flight before it
-// cancels that request.
+// goes ahead.
 const requestGrace = 500 * time.Millisecond
 
-// requestState allows a grant one renewal or downgrade request at a time.
-// Manager.mu guards it.
+// requestState allows a grant one renewal or downgrade request at a time, and one overdue
+// renewal beside it. Manager.mu guards it.
 type requestState struct {
 	busy     bool          // a request is queued or in flight
 	isolated bool          // the next renewal is sent in a batch of its own
 	queue    *renewalQueue // where the renewal is queued, or nil
 	index    int           // its index there
-	cancel   func()        // cancels the request in flight; nil if other grants share it
+	batch    *renewalBatch // the automatic renewal in flight, or nil
+	late     *renewalBatch // an earlier one whose result would still count, or nil
+	cancel   func()        // cancels the request in flight, unless that is a batch
 	idle     chan struct{} // closed when the request ends; nil if nobody waits for that
 	lastErr  error         // of the last renewal
 }
@@ -48,8 +50,8 @@ func (g *grant) dequeue() {
 }
 
 // awaitIdle waits until the grant has no request in flight. It releases Manager.mu
-// while it waits. After requestGrace it cancels the request. A batch cannot be
-// canceled for one grant, so a grant that has ended then stops waiting for it.
+// while it waits. After requestGrace it cancels another call's request, or detaches
+// the grant from its batch. A renewal cannot shorten a lease or re-create a released one.
 func (g *grant) awaitIdle(ctx context.Context) error {
 	g.dequeue()
 	var grace <-chan time.Time
@@ -80,9 +82,12 @@ func (g *grant) awaitIdle(ctx context.Context) error {
 		case !overdue:
 		case g.request.cancel != nil:
 			g.request.cancel()
-		case !g.state.Held():
-			return nil // a renewal cannot re-create a released lease
+		case g.request.batch != nil:
+			g.request.batch.detach(g)
+			g.m.keeper.schedule(g)
+			g.m.keeper.wake()
 		}
+		g.dequeue()
 	}
 	return nil
 }

@@ -108,10 +108,11 @@ func (k *keeper) schedule(g *grant) {
 	}
 }
 
-// remove stops watching a grant that has ended, and cancels its queued renewal.
+// remove stops watching a grant that has ended, and cancels its queued and overdue renewals.
 func (k *keeper) remove(g *grant) {
 	heap.Remove(&k.timers, g.timer.index)
 	g.dequeue()
+	g.forgetLate()
 }
 
 // nextEvent returns when the keeper must next handle the grant.

@@ -67,10 +67,11 @@ type Manager struct {
 	cancel context.CancelCauseFunc
 
 	// These synchronize themselves.
-	calls      sync.WaitGroup // running methods and background goroutines
-	storeCalls storeCalls
-	cleaner    cleaner
-	events     eventQueue
+	calls    sync.WaitGroup // running methods and background goroutines
+	timeouts callTimeouts
+	listings chan struct{} // has an element for each running ListLocks
+	cleaner  cleaner
+	events   eventQueue
 
 	mu           sync.Mutex // guards the rest, and all grants and locks
 	closed       bool
@@ -123,7 +124,8 @@ func NewManager(backend driver.Backend, cfg *LockConfig) (*Manager, error) {
 	}
 	m.id = newValue(conf.Label)
 	m.ctx, m.cancel = context.WithCancelCause(context.Background())
-	m.storeCalls.timeout = m.cfg.CallTimeout
+	m.timeouts.setUp(m.cfg.CallTimeout, cfg != nil && cfg.CallTimeout != 0)
+	m.listings = make(chan struct{}, maxListings)
 	m.policy = newPolicy(&m.cfg, &m.props)
 	m.keeper = keeper{m: m, wakeup: make(chan struct{}, 1)}
 	m.renewer = newRenewer(m)
@@ -140,6 +142,7 @@ func newPolicy(cfg *LockConfig, props *driver.Properties) lease.Policy {
 		RetryInterval:  cfg.RetryInterval,
 		MaxRetries:     cfg.MaxRetries,
 		CallTimeout:    cfg.CallTimeout,
+		Haste:          rand.Float64(),
 		Sessions:       props.SessionLeases,
 		LivenessWindow: props.LivenessWindow,
 		PollInterval:   props.PollInterval,
@@ -223,60 +226,6 @@ func keyOf(l *Lock) string {
 		return ""
 	}
 	return l.Key
-}
-
-// Snapshots of the store's records.
-type (
-	// LockInfo is a snapshot of one key's holders and waiters.
-	LockInfo = driver.KeyInfo
-	// HolderInfo describes a holder. Its Owner field is the holder's [Lock.Value].
-	HolderInfo = driver.HolderInfo
-	// WaiterInfo describes a waiter.
-	WaiterInfo = driver.WaiterInfo
-)
-
-// GetLock returns the key's holders and waiters. For a free key, it returns a
-// LockInfo without Holders. The result can be stale when it arrives, so do not
-// use it in place of a lock.
-func (m *Manager) GetLock(ctx context.Context, key string) (*LockInfo, error) {
-	if err := checkKey(key); err != nil {
-		return nil, m.wrap("get", key, err)
-	}
-	var info LockInfo
-	err := m.read(ctx, "get", key, func(ctx context.Context) (err error) {
-		info, err = m.inspector.Inspect(ctx, key)
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	return &info, nil
-}
-
-// ListLocks returns the keys that start with prefix and have a holder or a waiter,
-// in byte order. It returns at most limit keys, or 1,000 if limit is not positive.
-// To get the next page, pass the last key of a page as after.
-func (m *Manager) ListLocks(ctx context.Context, prefix, after string, limit int) ([]LockInfo, error) {
-	var list []LockInfo
-	err := m.read(ctx, "list", prefix, func(ctx context.Context) (err error) {
-		list, err = m.inspector.List(ctx, prefix, after, limit)
-		return err
-	})
-	return list, err
-}
-
-// read makes a call to the inspector.
-func (m *Manager) read(ctx context.Context, op, key string, call func(context.Context) error) error {
-	err := m.enter(ctx)
-	if err == nil {
-		defer m.calls.Done()
-		if m.inspector == nil {
-			err = unsupported("%s does not support inspection", m.props.Name)
-		} else {
-			err = m.callStore(ctx, op, key, call)
-		}
-	}
-	return m.wrap(op, key, err)
 }
 
 // The results of [Manager.Check].
@@ -372,11 +321,13 @@ func (m *Manager) enter(ctx context.Context) error {
 }
 
 // callStore makes one call to the store and reports a failure to the observer. The
-// call is canceled after CallTimeout, or when the manager closes.
+// call is canceled after its timeout, or when the manager closes.
 func (m *Manager) callStore(ctx context.Context, op, key string, call func(context.Context) error) error {
-	callCtx := m.storeCalls.begin(ctx)
-	defer m.storeCalls.finish(callCtx)
+	calls, sent := m.timeouts.current(), m.clock.now()
+	callCtx := calls.begin(ctx)
+	defer calls.finish(callCtx)
 	err := guard(callCtx, m.props.Name, call)
+	m.timeouts.record(sent, m.clock.now(), err)
 	if err == nil || errors.Is(err, ErrHeld) || errors.Is(err, ErrLost) || refused(err) && !passingRefusal(err) {
 		return err
 	}
@@ -409,7 +360,10 @@ func (m *Manager) wrap(op, key string, err error) error {
 
 // releaseOnce sends one release request, even if the manager is closed.
 func (m *Manager) releaseOnce(ctx context.Context, lease driver.Lease) error {
-	ctx, cancel := context.WithTimeout(ctx, m.cfg.CallTimeout)
+	sent := m.clock.now()
+	ctx, cancel := context.WithTimeout(ctx, m.timeouts.current().timeout)
 	defer cancel()
-	return guard(ctx, m.props.Name, func(ctx context.Context) error { return m.backend.Release(ctx, lease) })
+	err := guard(ctx, m.props.Name, func(ctx context.Context) error { return m.backend.Release(ctx, lease) })
+	m.timeouts.record(sent, m.clock.now(), err)
+	return err
 }

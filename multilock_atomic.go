@@ -164,7 +164,7 @@ func (a *atomicAcquisition) requestWithRetries(ctx context.Context) ([]*grant, e
 		if permanent(err) || m.policy.RetriesExhausted(failures) {
 			return nil, err
 		}
-		sleep(ctx, m.ctx, m.policy.Backoff(failures))
+		sleep(ctx, m.ctx, m.retryDelay(err, failures))
 		if end := part.ended(ctx); end != nil {
 			return nil, end
 		}

@@ -3,8 +3,9 @@ package dlm
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math/rand/v2"
+	"slices"
+	"time"
 
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/lease"
@@ -19,20 +20,26 @@ var errNoResult = errors.New("dlm: the backend returned no result for this renew
 //
 // It has three queues, so that renewals which hang or fail do not delay the others.
 type renewer struct {
-	m           *Manager
-	healthy     renewalQueue // the last renewal succeeded
-	retrying    renewalQueue // the last renewal failed
-	isolated    renewalQueue // it failed, and this key may be the cause
-	lastSuccess instant      // when the store last renewed any grant
+	m        *Manager
+	healthy  renewalQueue // the last renewal succeeded
+	retrying renewalQueue // the last renewal failed
+	isolated renewalQueue // it failed, and this key may be the cause
+
+	overdue      map[*renewalBatch]struct{} // until they return
+	latency      lease.Latency              // of successful batches
+	lastAnswered instant                    // when the latest successful batch was sent
+	lastPrompt   instant                    // the same for one that took a small part of its patience
 }
 
 func newRenewer(m *Manager) renewer {
 	return renewer{
-		m:           m,
-		healthy:     renewalQueue{maxBatch: 256, maxInFlight: 8},
-		retrying:    renewalQueue{maxBatch: 16, maxInFlight: 16},
-		isolated:    renewalQueue{maxBatch: 1, maxInFlight: 64},
-		lastSuccess: -1,
+		m:            m,
+		healthy:      renewalQueue{maxBatch: 256, maxInFlight: 8},
+		retrying:     renewalQueue{maxBatch: 256, maxInFlight: 8},
+		isolated:     renewalQueue{maxBatch: 1, maxInFlight: 64},
+		overdue:      make(map[*renewalBatch]struct{}),
+		lastAnswered: -1,
+		lastPrompt:   -1,
 	}
 }
 
@@ -52,67 +59,86 @@ func (r *renewer) enqueue(g *grant) {
 // dispatch sends as many queued renewals as the queues' limits allow.
 func (r *renewer) dispatch(now instant) {
 	for _, q := range [...]*renewalQueue{&r.healthy, &r.retrying, &r.isolated} {
-		for b := q.nextBatch(); b != nil; b = q.nextBatch() {
-			r.startBatch(q, b, now)
+		for grants := q.nextBatch(); grants != nil; grants = q.nextBatch() {
+			r.startBatch(q, grants, now)
 		}
 	}
 }
 
-func (r *renewer) startBatch(q *renewalQueue, b *renewalBatch, now instant) {
-	timeout := r.m.cfg.CallTimeout
-	for _, g := range b.grants {
-		timeout = min(timeout, g.state.RenewalTimeout(now))
-		b.renewals = append(b.renewals, driver.Renewal{Lease: g.storeLease(), Err: errNoResult})
+// startBatch sends the renewals of these grants. The call lasts until their last
+// deadline, because a late success counts. For a grant that already has such a call
+// open, it lasts only until it is overdue.
+func (r *renewer) startBatch(q *renewalQueue, grants []*grant, now instant) {
+	b := &renewalBatch{
+		queue: q, grants: grants, renewals: make([]driver.Renewal, len(grants)),
+		sent: now, patience: lease.Never, probes: firstProbes, attached: len(grants),
+	}
+	var timeout time.Duration
+	for i, g := range grants {
+		g.request.batch = b
+		b.renewals[i] = driver.Renewal{Lease: g.storeLease(), Err: errNoResult}
+		if late := g.request.late; late != nil {
+			timeout = max(timeout, g.state.RenewalPatience(now, max(r.latency.Slowest(), now-late.sent)))
+		} else {
+			timeout = max(timeout, g.state.ValidUntil()-now)
+			b.patience = min(b.patience, g.state.RenewalPatience(now, r.latency.Slowest()))
+		}
 	}
 	ctx, cancel := context.WithTimeout(r.m.ctx, timeout)
-	if len(b.grants) == 1 { // a release must not cancel the renewal of other grants
-		b.grants[0].request.cancel = cancel
+	b.call = newStoreCall(ctx, timeout)
+	if b.patience < timeout {
+		b.timer = time.AfterFunc(b.patience, func() { r.onOverdue(b) })
+	} else {
+		b.patience = timeout
 	}
 	r.m.calls.Go(func() {
 		defer cancel()
-		r.sendBatch(ctx, q, b)
+		r.m.extendBatch(b.call, b.renewals)
+		r.finishBatch(b)
 	})
 }
 
-// sendBatch is the goroutine of one batch.
-func (r *renewer) sendBatch(ctx context.Context, q *renewalQueue, b *renewalBatch) {
+// finishBatch applies the results of a batch whose call has returned.
+func (r *renewer) finishBatch(b *renewalBatch) {
 	m := r.m
-	sent := m.clock.now()
-	m.extendBatch(ctx, b.renewals)
-
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := m.clock.now()
-	for i, g := range b.grants {
-		g.endRequest()
-		r.applyResult(g, &b.renewals[i], sent, now)
+	b.returned = true
+	delete(r.overdue, b)
+	if b.timer != nil {
+		b.timer.Stop()
 	}
-	q.finishBatch(b)
+	renewed := slices.ContainsFunc(b.renewals, func(r driver.Renewal) bool { return r.Err == nil })
+	if renewed && b.call.Err() == nil {
+		r.noteSuccess(b, now)
+	}
+	// If the store renewed other grants meanwhile, a failed key may be the cause of its
+	// batch's failure. Otherwise one grant is sent alone, to find out whether the store works.
+	split, probe := r.lastPrompt >= b.sent, rand.N(len(b.grants))
+	for i, g := range b.grants {
+		attached := g.request.batch == b
+		if attached {
+			b.detach(g)
+			g.request.isolated = split || i == probe
+		}
+		if g.request.late == b {
+			g.forgetLate()
+		}
+		r.applyResult(g, &b.renewals[i], b.sent, now, attached)
+	}
 	m.keeper.wake()
 }
 
-// extendBatch calls the backend, and turns a panic into an error.
-func (m *Manager) extendBatch(ctx context.Context, batch []driver.Renewal) {
-	defer func() {
-		if p := recover(); p != nil {
-			for i := range batch {
-				batch[i].Err = fmt.Errorf("dlm: backend %s panicked: %v", m.props.Name, p)
-			}
-		}
-	}()
-	m.backend.Extend(ctx, batch)
-}
-
 // applyResult updates a grant with the result of a renewal that was sent at sent and
-// returned at now.
-func (r *renewer) applyResult(g *grant, result *driver.Renewal, sent, now instant) {
+// returned at now. Unless the grant was waiting for this result, a failure is not retried.
+func (r *renewer) applyResult(g *grant, result *driver.Renewal, sent, now instant, awaited bool) {
 	m, err := r.m, result.Err
 	g.expire(now)
 	margin := g.state.ValidUntil() - now
 	unknown := err != nil && mayHaveApplied(err) && !errors.Is(err, ErrLost)
 	switch {
 	case err == nil:
-		r.lastSuccess = now
 		g.state.Renew(termOf(&result.Lease, sent), now)
 	case unknown:
 		g.state.MarkInDoubt(result.Lease.TTL, now)
@@ -122,23 +148,38 @@ func (r *renewer) applyResult(g *grant, result *driver.Renewal, sent, now instan
 		m.cleanLater(leftover{lease: g.storeLease(), giveUp: m.giveUp(g.state.InDoubtUntil())})
 	}
 	g.loseIfGone(err)
-	if !g.state.Held() {
-		return
+	switch {
+	case !g.state.Held():
+	case err == nil:
+		if result.Lease.TTL >= g.state.TTL() { // a shorter extension does not replace a renewal
+			g.abandonRenewals()
+		}
+		r.reportSuccess(g, margin)
+	case awaited:
+		r.reportFailure(g, err, now)
+		r.scheduleRetry(g, now)
 	}
-
-	event := g.event(EventExtended, g.mode, g.state.TTL())
-	event.Margin, event.Err = margin, err
-	g.request.lastErr, g.request.isolated = err, false
-	if err != nil {
-		event.Kind = EventExtendFailed
-		g.state.RenewalFailed(now)
-		// If the store renewed other grants meanwhile, this batch has a bad key. If it
-		// renewed none, one grant in eight is sent alone to find out whether it can.
-		g.request.isolated = r.lastSuccess >= sent || rand.N(8) == 0
-	}
-	m.report(event)
-	m.keeper.schedule(g)
 	m.keeper.wake()
+}
+
+func (r *renewer) reportSuccess(g *grant, margin time.Duration) {
+	g.request.lastErr, g.request.isolated = nil, false
+	event := g.event(EventExtended, g.mode, g.state.TTL())
+	event.Margin = margin
+	r.m.report(event)
+	r.m.keeper.schedule(g)
+}
+
+func (r *renewer) reportFailure(g *grant, err error, now instant) {
+	g.request.lastErr = err
+	event := g.event(EventExtendFailed, g.mode, g.state.TTL())
+	event.Margin, event.Err = g.state.ValidUntil()-now, err
+	r.m.report(event)
+}
+
+func (r *renewer) scheduleRetry(g *grant, now instant) {
+	g.state.RenewalFailed(now)
+	r.m.keeper.schedule(g)
 }
 
 // termOf returns the term of a lease that a request sent at sent has returned.

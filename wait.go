@@ -74,7 +74,7 @@ func (a *acquisition) takeHandOver() *grant {
 		return nil
 	}
 	now := m.clock.now()
-	state, ok := m.policy.HandOver(a.ticket, lease.HandOver{Ticket: e.Ticket, TTL: e.Lease.TTL, Age: e.Lease.Age}, now)
+	state, ok := m.policy.HandOver(a.ticket, lease.HandOver{Ticket: e.Ticket, TTL: e.Lease.TTL, Age: e.Lease.Age}, now, m.timeouts.slowestResponse())
 	if !ok {
 		return nil
 	}

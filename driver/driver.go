@@ -213,6 +213,10 @@ type Backend interface {
 	// grant lasts for at least the given TTL from now. It is never shortened, so a
 	// delayed request is harmless.
 	//
+	// The context can last until the grants' deadline, because a late success still
+	// counts. Do not end the call earlier while the store may respond. Package dlm may
+	// repeat a slow renewal in a concurrent call, which must not wait for the first.
+	//
 	// An entry whose owner and token do not hold the key gets a [*LostError] with the
 	// entry's key and token. If the whole call fails, every entry gets the error.
 	Extend(ctx context.Context, batch []Renewal)

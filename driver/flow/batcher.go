@@ -13,9 +13,13 @@ import (
 )
 
 const (
-	// stalled is the age at which a request stops counting as in flight, so that a hung
-	// server does not block other calls.
-	stalled = 20 * time.Millisecond
+	// A request stops counting as in flight after stallTrips smoothed round trips, within
+	// these bounds, so that one that hangs does not block other calls.
+	minStall, maxStall = 20 * time.Millisecond, time.Second
+	stallTrips         = 4
+	// stale is the wait after which a queued call yields to newer ones. Its caller would
+	// probably time out while it is in flight. In strict order, so would every caller.
+	stale = 2 * time.Second
 	// crowd is how long after a batch new calls are queued instead of sent alone.
 	crowd = 2 * time.Millisecond
 )
@@ -39,13 +43,15 @@ type Batcher[C comparable] struct {
 	starting bool // a goroutine has been started that will take from the queue
 	holds    int
 	timer    *time.Timer
-	crowded  time.Time // when calls last went together
+	crowded  time.Time     // when calls last went together
+	trip     time.Duration // the smoothed duration of a request
 }
 
 // queued is a call that waits to be sent.
 type queued[C comparable] struct {
-	key  string
-	call C
+	key   string
+	call  C
+	since time.Time
 }
 
 // request is a request in flight.
@@ -56,8 +62,9 @@ type request struct {
 
 // NewBatcher returns a Batcher that groups concurrent calls and passes each group to
 // send. A batch has at most maxBatch calls, all for different keys. Calls are queued
-// while maxInFlight requests are in flight. A request that has taken more than 20ms
-// no longer counts towards that limit.
+// while maxInFlight requests are in flight. A request that has taken several times
+// as long as usual, at least 20ms and at most 1s, no longer counts towards that limit.
+// Calls are sent in order, except that those which have waited for 2s yield to newer ones.
 //
 // send runs in its own goroutine. It must call take exactly once and promptly,
 // because no other batch starts until then. take returns the batch, which is empty if
@@ -116,7 +123,7 @@ func (b *Batcher[C]) Enter(key string, call C) (end func(), err error) {
 		r := b.begin(now)
 		return func() { b.end(r) }, nil
 	}
-	b.queue = append(b.queue, queued[C]{key, call})
+	b.queue = append(b.queue, queued[C]{key, call, now})
 	b.keys[key] = struct{}{}
 	b.start(now)
 	return nil, nil
@@ -136,9 +143,18 @@ func (b *Batcher[C]) Withdraw(call C) bool {
 	return true
 }
 
-// prune stops counting stalled requests. The mutex is held.
+// stall returns the age at which a request is stalled. The mutex is held.
+func (b *Batcher[C]) stall() time.Duration { return min(max(stallTrips*b.trip, minStall), maxStall) }
+
+// prune stops counting stalled requests. It then doubles the time for the next ones,
+// because a store that has become slow would otherwise get the whole queue before its
+// first response. The mutex is held.
 func (b *Batcher[C]) prune(now time.Time) {
-	b.underWay = slices.DeleteFunc(b.underWay, func(r *request) bool { return now.Sub(r.since) >= stalled })
+	stall, before := b.stall(), len(b.underWay)
+	b.underWay = slices.DeleteFunc(b.underWay, func(r *request) bool { return now.Sub(r.since) >= stall })
+	if len(b.underWay) < before {
+		b.trip = 2 * stall / stallTrips
+	}
 }
 
 // begin notes a request. The mutex is held.
@@ -152,7 +168,9 @@ func (b *Batcher[C]) end(r *request) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.underWay = slices.DeleteFunc(b.underWay, func(other *request) bool { return other == r })
-	b.start(time.Now())
+	now := time.Now()
+	b.trip += (min(now.Sub(r.since), maxStall) - b.trip) / 8
+	b.start(now)
 }
 
 // start makes sure that what is in the queue is sent. The mutex is held.
@@ -168,7 +186,7 @@ func (b *Batcher[C]) start(now time.Time) {
 		return
 	}
 	if b.timer == nil {
-		b.timer = time.AfterFunc(b.underWay[0].since.Add(stalled).Sub(now), func() {
+		b.timer = time.AfterFunc(b.underWay[0].since.Add(b.stall()).Sub(now), func() {
 			b.mu.Lock()
 			defer b.mu.Unlock()
 			b.timer = nil
@@ -191,12 +209,16 @@ func (b *Batcher[C]) take(r *request) []C {
 	defer b.mu.Unlock()
 	now := time.Now()
 	n := min(len(b.queue), b.most)
+	first := 0
+	for first < len(b.queue)-n && now.Sub(b.queue[first].since) >= stale {
+		first++
+	}
 	batch := make([]C, n)
-	for i, q := range b.queue[:n] {
+	for i, q := range b.queue[first : first+n] {
 		batch[i] = q.call
 		delete(b.keys, q.key)
 	}
-	b.queue = slices.Delete(b.queue, 0, n)
+	b.queue = slices.Delete(b.queue, first, first+n)
 	b.starting = false
 	r.since, r.calls = now, n
 	if n > 1 {

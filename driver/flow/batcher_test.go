@@ -32,6 +32,7 @@ type store struct {
 	*Batcher[*call]
 	getReady time.Duration     // how long a request takes before the calls are taken
 	hang     map[string]func() // what is to be done with a request before it ends
+	always   func()            // the same for all requests, or nil
 	sent     []string          // guarded by mu
 }
 
@@ -66,13 +67,22 @@ func (s *store) carryOut(names []string) {
 	if f := s.hang[note]; f != nil {
 		f()
 	}
+	if s.always != nil {
+		s.always()
+	}
+}
+
+func (s *store) requests() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.sent)
 }
 
 // enter begins a call about the key that is the first letter of its name.
 func (s *store) enter(t *testing.T, name string) *call {
 	t.Helper()
 	c := &call{name, make(chan struct{})}
-	end, err := s.Enter(name[:1], c)
+	end, err := s.Enter(string([]rune(name)[0]), c)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -176,11 +186,38 @@ func TestBatcher(t *testing.T) {
 			s.busy(t)
 			start := time.Now()
 			<-s.enter(t, "a").done
-			if d := time.Since(start); d != stalled+delay {
+			if d := time.Since(start); d != minStall+delay {
 				t.Errorf("it took %v", d)
 			}
 			close(over)
 			s.want(t, "a")
+		}},
+		{"a store that has become slow gets few requests", func(t *testing.T, s *store) {
+			over := make(chan struct{})
+			s.always = func() { <-over }
+			for i := range 50 * most {
+				s.enter(t, string(rune(1000+i)))
+			}
+			// The window opens at 20, 60, 140, 300, 620ms, and 1.26s.
+			time.Sleep(2260*time.Millisecond - 1)
+			synctest.Wait()
+			if got := s.requests(); got != 7*maxUnderWay {
+				t.Errorf("%d requests are in flight", got)
+			}
+			close(over)
+		}},
+		{"calls that have waited too long yield to newer ones", func(t *testing.T, s *store) {
+			release := s.Hold()
+			old := s.enter(t, "a")
+			s.enter(t, "b")
+			time.Sleep(stale)
+			for _, name := range "ABCDEFGHI" {
+				s.enter(t, string(name))
+			}
+			release()
+			<-old.done
+			slices.Sort(s.sent) // they are sent concurrently
+			s.want(t, "(b A B C D E F G H I)", "a")
 		}},
 		{"a call is withdrawn until it is taken", func(t *testing.T, s *store) {
 			s.getReady = delay
@@ -217,7 +254,7 @@ func TestBatcher(t *testing.T) {
 			first, second := s.Hold(), s.Hold()
 			a, b := s.enter(t, "a"), s.enter(t, "b")
 			first()
-			time.Sleep(2 * stalled)
+			time.Sleep(2 * minStall)
 			s.want(t)
 			start := time.Now()
 			second()
@@ -236,7 +273,7 @@ func TestBatcher(t *testing.T) {
 			for _, tc := range []struct {
 				inFlight, next string
 				wait           time.Duration
-			}{{"ab", "A", 0}, {"abc", "A", delay}, {"abc", "ABCDEFGHIJ", 0}, {"xyz", "A", stalled}} {
+			}{{"ab", "A", 0}, {"abc", "A", delay}, {"abc", "ABCDEFGHIJ", 0}, {"xyz", "A", minStall}} {
 				var last *call
 				for _, names := range []string{tc.inFlight, tc.next} {
 					release := s.Hold()

@@ -21,7 +21,7 @@ type option func(*lease.Policy)
 
 func manual(p *lease.Policy)   { p.AutoRenew = false }
 func sessions(p *lease.Policy) { p.Sessions, p.LivenessWindow = true, 0 }
-func jittered(p *lease.Policy) { p.Rand = maxJitter }
+func jittered(p *lease.Policy) { p.Rand, p.Haste = maxJitter, 1 }
 
 func every(d time.Duration) option { return func(p *lease.Policy) { p.RenewInterval = d } }
 

@@ -16,8 +16,12 @@ type Policy struct {
 	RetryInterval time.Duration
 	// MaxRetries is how many consecutive failures are retried. Negative means all.
 	MaxRetries int
-	// CallTimeout limits one request to the store.
+	// CallTimeout is how long a renewal may go without a response before it is repeated.
 	CallTimeout time.Duration
+	// Haste shortens each renewal interval by this fraction of a tenth, from 0 to 1. Each
+	// manager draws its own, so managers that start together drift apart. Jitter for each
+	// lock would not do that: the earliest lock always pulls its batch along.
+	Haste float64
 
 	// Sessions is whether the store keeps a lease for as long as the backend's
 	// session lives, regardless of the TTL.

@@ -24,11 +24,10 @@ func (s *State) scheduleRenewal(now Instant) {
 		s.renewal.at = Never
 		return
 	}
-	// The jitter spreads the renewals of managers that started together.
 	interval := p.Interval(s.ttl)
-	at := s.lastSent + interval - p.Rand(interval/10+1)
-	// After a hand-over, or on an older session, less than the TTL remains. Keep half
-	// of that for retries, unless the user chose an interval that still fits.
+	at := s.lastSent + interval - time.Duration(p.Haste*float64(interval/10))
+	// On an older session, less than the TTL remains. Keep half of that for retries,
+	// unless the user chose an interval that still fits.
 	left := s.validUntil - now
 	latest := now + left/2
 	if p.RenewInterval != 0 {
@@ -38,6 +37,13 @@ func (s *State) scheduleRenewal(now Instant) {
 		at = now + left/2
 	}
 	s.renewal.at, s.renewal.slack = at, s.validUntil-at
+}
+
+// renewBy moves a planned renewal forward to at, unless it is due earlier.
+func (s *State) renewBy(at Instant) {
+	if s.renewal.at != Never && at < s.renewal.at {
+		s.renewal.at, s.renewal.slack = at, s.validUntil-at
+	}
 }
 
 // RenewalFailed records a renewal that failed at now, and schedules the retry. Retries
@@ -71,19 +77,23 @@ func (s *State) Failures() int { return s.renewal.failures }
 // Slack returns the time from the first attempt of the next renewal to ValidUntil.
 func (s *State) Slack() time.Duration { return s.renewal.slack }
 
-// RenewalTimeout returns the timeout of an automatic renewal that is sent at now. It
-// leaves time for a retry before the deadline.
-func (s *State) RenewalTimeout(now Instant) time.Duration {
-	return min(s.policy.CallTimeout, max((s.validUntil-now)/2, minRetry))
+// RenewalPatience returns how long to wait, from now, for the response to an automatic
+// renewal before repeating it. The store is known to be at least this slow. Half of the
+// time until the deadline is left for the repetition, except near the deadline: there
+// more and more requests would only add to the load that delays the first.
+func (s *State) RenewalPatience(now Instant, slow time.Duration) time.Duration {
+	limit := max((s.validUntil-now)/2, s.renewal.slack/16, minRetry)
+	return min(max(s.policy.CallTimeout, 2*slow), limit)
 }
 
-// ExtendTimeout returns the timeout of an extension that the user requests at now.
-// The request blocks automatic renewals, so it leaves time for one before the deadline.
-func (s *State) ExtendTimeout(now Instant) time.Duration {
+// ExtendTimeout returns the timeout of an extension that the user requests at now, at
+// most limit. The request blocks automatic renewals, so it leaves time for one before
+// the deadline.
+func (s *State) ExtendTimeout(now Instant, limit time.Duration) time.Duration {
 	if !s.policy.AutoRenew || s.renewal.at == Never {
-		return s.policy.CallTimeout
+		return limit
 	}
-	return min(s.policy.CallTimeout, max((s.validUntil-now)/4*3, minRetry))
+	return min(limit, max((s.validUntil-now)/4*3, minRetry))
 }
 
 // DowngradeTimeout returns the timeout of a downgrade request that is sent at now. It

@@ -100,7 +100,7 @@ func TestStopRenewal(t *testing.T) {
 	equal(t, "RenewAt after a failure", s.RenewAt(), lease.Never)
 	s.Renew(lease.Term{Sent: 110 * sec, TTL: 30 * sec}, 110*sec)
 	equal(t, "RenewAt after a success", s.RenewAt(), lease.Never)
-	equal(t, "ExtendTimeout", s.ExtendTimeout(s.Deadline()-sec), 5*sec)
+	equal(t, "ExtendTimeout", s.ExtendTimeout(s.Deadline()-sec, 5*sec), 5*sec)
 }
 
 func TestJoinsBatch(t *testing.T) {
@@ -113,15 +113,22 @@ func TestTimeouts(t *testing.T) {
 	for _, tt := range []struct{ left, renewal, extend, downgrade time.Duration }{
 		{28 * sec, 5 * sec, 5 * sec, 7 * sec},
 		{4 * sec, 2 * sec, 3 * sec, sec},
-		{4 * ms, 5 * ms, 5 * ms, 5 * ms},
+		{4 * ms, 19_699 * ms / 16, 5 * ms, 5 * ms},
 	} {
 		t.Run(tt.left.String(), func(t *testing.T) {
 			s, now := acquire(t), deadline-tt.left
-			equal(t, "RenewalTimeout", s.RenewalTimeout(now), tt.renewal)
-			equal(t, "ExtendTimeout", s.ExtendTimeout(now), tt.extend)
+			equal(t, "RenewalPatience", s.RenewalPatience(now, 0), tt.renewal)
+			equal(t, "ExtendTimeout", s.ExtendTimeout(now, 5*sec), tt.extend)
 			equal(t, "DowngradeTimeout", s.DowngradeTimeout(now), tt.downgrade)
 			s = acquireTerm(t, policy(manual, sessions), lease.Term{Sent: 100 * sec, TTL: 30 * sec, Age: 1}, 100*sec)
-			equal(t, "ExtendTimeout without AutoRenew", s.ExtendTimeout(now), 5*sec)
+			equal(t, "ExtendTimeout without AutoRenew", s.ExtendTimeout(now, 5*sec), 5*sec)
 		})
+	}
+}
+
+func TestRenewalPatienceGrowsWithLatency(t *testing.T) {
+	for slow, want := range map[time.Duration]time.Duration{2 * sec: 5 * sec, 4 * sec: 8 * sec, time.Minute: 10 * sec} {
+		s := acquire(t)
+		equal(t, "patience with a latency of "+slow.String(), s.RenewalPatience(deadline-20*sec, slow), want)
 	}
 }

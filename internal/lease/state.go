@@ -113,7 +113,7 @@ func (s *State) Renew(t Term, now Instant) {
 	}
 	s.ttl = max(s.ttl, t.TTL)
 	s.validUntil = max(s.validUntil, min(t.Deadline(), s.ttlEnd))
-	s.lastSent = t.Sent
+	s.lastSent = max(s.lastSent, t.Sent) // responses can arrive out of order
 	s.renewal.failures = 0
 	// An extension by less than the TTL does not replace the next automatic renewal.
 	if t.TTL == s.ttl || !s.policy.AutoRenew {

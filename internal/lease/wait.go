@@ -40,8 +40,9 @@ type HandOver struct {
 
 // HandOver returns the state of a lease that was handed to the holder of a ticket. It
 // reports false if the notification is for another ticket, or if too little of the
-// lease remains. The waiter must then repeat its request, which confirms a valid grant.
-func (p *Policy) HandOver(t Ticket, h HandOver, now Instant) (State, bool) {
+// lease remains to renew it on a store that is this slow. The waiter must then repeat its
+// request, which confirms a valid grant.
+func (p *Policy) HandOver(t Ticket, h HandOver, now Instant, slow time.Duration) (State, bool) {
 	if h.Ticket == 0 || h.Ticket != t.Number {
 		return State{}, false
 	}
@@ -52,14 +53,21 @@ func (p *Policy) HandOver(t Ticket, h HandOver, now Instant) (State, bool) {
 	if p.LivenessWindow > 0 {
 		unconfirmed.TTL = min(h.TTL, p.LivenessWindow/4*3)
 	}
-	needed := unconfirmed.TTL / 2
+	needed := max(unconfirmed.TTL/2, 2*slow)
 	if !p.AutoRenew {
 		needed = h.TTL - DriftMargin(h.TTL) - h.TTL/10
 	}
-	if unconfirmed.Deadline()-now < needed {
+	left := unconfirmed.Deadline() - now
+	if left < needed {
 		return State{}, false
 	}
-	return p.start(granted, unconfirmed.Deadline(), now), true
+	s := p.start(granted, unconfirmed.Deadline(), now)
+	if unconfirmed.TTL < granted.TTL {
+		// Little time is left, so nearly all of it goes to the renewal. The short delay
+		// saves that request for a lock that is released at once.
+		s.renewBy(now + left/16)
+	}
+	return s, true
 }
 
 // RefreshInterval returns the longest time between two requests of a waiter.

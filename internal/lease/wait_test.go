@@ -18,8 +18,8 @@ func TestHandOver(t *testing.T) {
 		now, deadline, renewAt lease.Instant
 	}{
 		// With a window of 10s, an unconfirmed grant lasts 7.5s.
-		{"long TTL", policy(), long, 101 * sec, 107_424 * ms, 104_212 * ms},
-		{"half of it left", policy(), long, 103_674 * ms, 107_424 * ms, 105_549 * ms},
+		{"long TTL", policy(), long, 101 * sec, 107_424 * ms, 101_401_500 * time.Microsecond},
+		{"half of it left", policy(), long, 103_674 * ms, 107_424 * ms, 103_908_375 * time.Microsecond},
 		{"less than half left", policy(), long, 103_674*ms + 1, rejected, 0},
 		{"short TTL", policy(), short, 101 * sec, 104_949 * ms, 100*sec + 5*sec/3},
 		{"session", policy(sessions), lease.HandOver{Ticket: 7, TTL: 30 * sec, Age: 2 * sec}, 101 * sec, 127_699 * ms, 110 * sec},
@@ -30,7 +30,7 @@ func TestHandOver(t *testing.T) {
 		{"without AutoRenew, long TTL", policy(manual), long, 100 * sec, rejected, 0},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			s, ok := tt.policy.HandOver(ticket, tt.handOver, tt.now)
+			s, ok := tt.policy.HandOver(ticket, tt.handOver, tt.now, 0)
 			equal(t, "accepted", ok, tt.deadline != rejected)
 			if ok {
 				equal(t, "deadline", s.Deadline(), tt.deadline)
@@ -41,8 +41,16 @@ func TestHandOver(t *testing.T) {
 	}
 }
 
+func TestHandOverNeedsTimeForARenewal(t *testing.T) {
+	ticket, handOver := lease.Ticket{Number: 7, Sent: 100 * sec}, lease.HandOver{Ticket: 7, TTL: 30 * sec}
+	for slow, want := range map[time.Duration]bool{3 * sec: true, 3*sec + 1: false} {
+		_, ok := policy().HandOver(ticket, handOver, 101_424*ms, slow)
+		equal(t, "accepted on a store that needs "+slow.String(), ok, want)
+	}
+}
+
 func TestHandOverNeedsNumberedTicket(t *testing.T) {
-	_, ok := policy().HandOver(lease.Ticket{}, lease.HandOver{TTL: 30 * sec}, 0)
+	_, ok := policy().HandOver(lease.Ticket{}, lease.HandOver{TTL: 30 * sec}, 0, 0)
 	equal(t, "accepted", ok, false)
 }
 

@@ -1,0 +1,89 @@
+package dlm
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/go-dlm/dlm/internal/lease"
+)
+
+// callTimeouts gives store calls their timeout. While calls are slow it is longer than
+// usual, because a timeout would discard a good response and the retry would add load.
+type callTimeouts struct {
+	usual, long storeCalls
+
+	mu       sync.Mutex
+	all      lease.Latency // including calls that failed or timed out
+	answered lease.Latency
+}
+
+// setUp sets the timeouts. Only the default one is ever doubled: a user may rely on a
+// limit that was chosen.
+func (t *callTimeouts) setUp(timeout time.Duration, chosen bool) {
+	t.usual.timeout, t.long.timeout = timeout, 2*timeout
+	if chosen {
+		t.long.timeout = timeout
+	}
+}
+
+// current returns the list for a call that begins now.
+func (t *callTimeouts) current() *storeCalls {
+	if 2*t.slowest() > t.usual.timeout {
+		return &t.long
+	}
+	return &t.usual
+}
+
+// slowest returns the duration of the slowest recent call.
+func (t *callTimeouts) slowest() time.Duration {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.all.Slowest()
+}
+
+// slowestResponse is slowest for the calls that the store has answered.
+func (t *callTimeouts) slowestResponse() time.Duration {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.answered.Slowest()
+}
+
+// record notes a call that was sent at sent and returned err at now.
+func (t *callTimeouts) record(sent, now instant, err error) {
+	answered := err == nil || errors.Is(err, ErrHeld)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.all.Record(now-sent, now)
+	if answered {
+		t.answered.Record(now-sent, now)
+	}
+}
+
+func (t *callTimeouts) close() {
+	t.usual.close()
+	t.long.close()
+}
+
+// refreshContext limits a waiter's request. One that hangs must be repeated before the
+// ticket expires, unless the store needs longer than that for every request.
+func (m *Manager) refreshContext(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, max(m.policy.RefreshInterval(), 2*m.timeouts.slowest()))
+}
+
+// busyError is the refusal of a store that says when to return.
+type busyError interface {
+	error
+	RetryAfter() time.Duration
+}
+
+// retryDelay returns the pause before a new acquisition is retried after err.
+func (m *Manager) retryDelay(err error, failures int) time.Duration {
+	delay := m.policy.Backoff(failures)
+	if busy, ok := errors.AsType[busyError](err); ok {
+		// Callers that were refused together must not return together.
+		delay += busy.RetryAfter() + m.policy.Rand(busy.RetryAfter()/2+1)
+	}
+	return delay
+}
