@@ -530,6 +530,7 @@ components:
         removed: {type: array, items: {$ref: '#/components/schemas/Holder'}, description: What ForceRelease removed before it failed.}
         storeUnreachable: {type: boolean, description: The node cannot reach its leader or its store.}
         storeRefused: {type: boolean, description: The store refuses the node until an operator fixes it.}
+        retryAfter: {$ref: '#/components/schemas/Duration'}
     Held:
       type: object
       description: >-

@@ -24,7 +24,9 @@ type Backend struct {
 	props    driver.Properties
 	onRaft   bool
 	batcher  *flow.Batcher[*call]
+	releases *flow.Batcher[*call] // while the batcher has a backlog
 	renewals *flow.Batcher[*call]
+	reads    chan struct{} // has an element for each read in progress
 
 	mu        sync.Mutex
 	acquiring map[string][]*call // unfinished acquisitions, by owner
@@ -42,7 +44,7 @@ var (
 )
 
 // New connects to a node and reads the store's properties. It fails if no node
-// responds within Options.Timeout. The context bounds only this call.
+// responds in time; see Options.Timeout. The context bounds only this call.
 //
 // An endpoint is a host:port, which stands for all addresses of the host, or an
 // SRV name such as _dlm._tcp.example.com. Names are resolved at each reconnect.
@@ -63,11 +65,13 @@ func New(ctx context.Context, endpoints []string, opts *Options) (*Backend, erro
 func newBackend(nodes *selector, info *dlmv1.InfoResponse) *Backend {
 	b := &Backend{
 		nodes: nodes, props: apiconv.DecodeProperties(info.Properties), onRaft: info.ClusterId != "",
-		acquiring: make(map[string][]*call),
+		reads: make(chan struct{}, maxReads), acquiring: make(map[string][]*call),
 	}
 	b.props.Name = "remote"
 	b.batcher = flow.NewBatcher(maxBatch, maxBatchesInFlight, func(take func() []*call) { b.send(b.batcher, take()) })
 	b.batcher.SerializeFrom(largeBatch)
+	b.releases = flow.NewBatcher(maxBatch, maxBatchesInFlight, func(take func() []*call) { b.send(b.releases, take()) })
+	b.releases.SerializeFrom(largeBatch)
 	b.renewals = flow.NewBatcher(math.MaxInt, 1, func(take func() []*call) { b.sendRenewals(take()) })
 	return b
 }
@@ -95,6 +99,7 @@ func (b *Backend) Cluster(ctx context.Context, f func(dlmv1connect.ClusterServic
 }
 
 func (b *Backend) callCluster(ctx context.Context, n *node, f func(dlmv1connect.ClusterServiceClient) error) error {
+	defer b.nodes.watch(ctx, n)()
 	err := f(dlmv1connect.NewClusterServiceClient(n, n.url, clientOptions))
 	if _, fromRPC := errors.AsType[*connect.Error](err); fromRPC {
 		return b.rpcError(ctx, n, err)
@@ -105,7 +110,7 @@ func (b *Backend) callCluster(ctx context.Context, n *node, f func(dlmv1connect.
 // Close implements [driver.Backend].
 func (b *Backend) Close() error {
 	b.nodes.close()
-	for _, queue := range []*flow.Batcher[*call]{b.batcher, b.renewals} {
+	for _, queue := range []*flow.Batcher[*call]{b.batcher, b.releases, b.renewals} {
 		b.finish(queue, queue.Close(), driver.ErrClosed)
 		queue.Wait()
 	}

@@ -6,9 +6,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
-
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 	"github.com/go-dlm/dlm/driver"
@@ -27,6 +24,7 @@ const (
 
 // call is one or more steps that travel in the same request.
 type call struct {
+	ctx    context.Context // the caller's
 	steps  []*dlmv1.Step
 	owners []string    // for which the steps acquire
 	taken  atomic.Bool // by the sender, or by a caller that gave up first
@@ -54,34 +52,40 @@ func (b *Backend) step(ctx context.Context, step *dlmv1.Step, owners ...string) 
 // submit sends steps and waits for their results. A request that was sent
 // outlives the caller's context, so that a release can wait for its end.
 func (b *Backend) submit(ctx context.Context, steps []*dlmv1.Step, owners []string) ([]*dlmv1.StepResult, error) {
-	if _, err := b.nodes.get(ctx); err != nil {
+	n, err := b.nodes.get(ctx)
+	if err != nil {
 		return nil, err
 	}
-	c := &call{steps: steps, owners: owners, reply: batch.NewReply()}
+	c := &call{ctx: ctx, steps: steps, owners: owners, reply: batch.NewReply()}
 	defer c.reply.Leave()
 	b.mu.Lock()
 	for _, owner := range owners {
 		b.acquiring[owner] = append(b.acquiring[owner], c)
 	}
+	backlog := len(b.acquiring) > maxBatch*maxBatchesInFlight
 	b.mu.Unlock()
-	if !b.dispatch(c) {
-		b.finish(b.batcher, []*call{c}, driver.ErrClosed)
+	queue, owner := b.queueFor(steps[0], backlog)
+	if !b.dispatch(c, queue, owner) {
+		b.finish(queue, []*call{c}, driver.ErrClosed)
 	}
 	select {
 	case <-c.reply.Ready():
 		return c.results, c.err
 	case <-ctx.Done():
-		if !c.taken.Swap(true) {
-			return nil, apiconv.NotApplied(ctx.Err())
-		}
-		return nil, ctx.Err()
 	}
+	err = b.nodes.explainTimeout(n, ctx.Err())
+	if c.taken.Swap(true) {
+		return nil, err
+	}
+	if queue.Withdraw(c) {
+		b.finish(queue, []*call{c}, err)
+	}
+	return nil, apiconv.NotApplied(err)
 }
 
 // dispatch starts a call, unless the backend is closed.
-func (b *Backend) dispatch(c *call) bool {
+func (b *Backend) dispatch(c *call, queue *flow.Batcher[*call], owner string) bool {
 	end := func() {}
-	queue, owner := b.queueFor(c.steps[0])
 	if owner != "" {
 		var err error
 		if end, err = queue.Enter(owner, c); end == nil {
@@ -99,9 +103,15 @@ func (b *Backend) dispatch(c *call) bool {
 // Renewals never queue behind acquisitions. After a failure, a manager splits its
 // renewals into many calls, in case one key delays the rest. On Raft none can, so
 // they are joined again: an overloaded cluster must not get more requests.
-func (b *Backend) queueFor(step *dlmv1.Step) (queue *flow.Batcher[*call], owner string) {
+//
+// Releases share requests with acquisitions, which saves log entries, unless those have
+// a backlog.
+func (b *Backend) queueFor(step *dlmv1.Step, backlog bool) (queue *flow.Batcher[*call], owner string) {
 	if renewal := step.GetExtend(); renewal != nil && b.onRaft {
 		return b.renewals, renewal.GetOwner()
+	}
+	if release := step.GetRelease(); release != nil && backlog {
+		return b.releases, release.GetOwner()
 	}
 	return b.batcher, cmp.Or(step.GetAcquire().GetOwner(), step.GetRelease().GetOwner())
 }
@@ -135,40 +145,13 @@ func (b *Backend) send(queue *flow.Batcher[*call], calls []*call) {
 	if len(steps) == 0 {
 		return
 	}
-	results, err := b.roundTrip(n, steps)
+	results, err := b.newRequest(sent, steps).run(n)
 	if err != nil {
 		return
 	}
 	for _, c := range sent {
 		c.results, results = results[:len(c.steps)], results[len(c.steps):]
 	}
-}
-
-// nodeTimeout is shorter than ours, so that one slow step does not lose the others' results.
-func (b *Backend) nodeTimeout() time.Duration { return b.nodes.opts.Timeout / 4 * 3 }
-
-func (b *Backend) roundTrip(n *node, steps []*dlmv1.Step) ([]*dlmv1.StepResult, error) {
-	ctx, cancel := context.WithTimeout(b.nodes.tasks.Context(), b.nodes.opts.Timeout)
-	defer cancel()
-	if steps[0].GetExtend() != nil {
-		ctx = context.WithValue(ctx, renewalKey{}, true)
-	}
-	req := &dlmv1.BatchRequest{Steps: steps, LivenessWindow: durationpb.New(b.props.LivenessWindow)}
-	req.Deadline, req.OtherDeadlines = n.clocks.after(b.nodeTimeout())
-	res, err := n.steps.Batch(ctx, req)
-	if err == nil && len(res.Results) != len(steps) {
-		err = errMalformed
-	} else if err == nil {
-		err = b.nodes.pinCluster(res.ClusterId)
-	}
-	if err != nil {
-		return nil, b.rpcError(b.nodes.tasks.Context(), n, err)
-	}
-	n.clocks.observe(res.Now)
-	for _, result := range res.Results {
-		n.noteError(apiconv.DecodeError(result.Error))
-	}
-	return res.Results, nil
 }
 
 // finish wakes the callers, and meanwhile holds the queue that their next calls will enter.

@@ -20,7 +20,7 @@ func (b *Backend) Check(ctx context.Context) ([]driver.Finding, error) {
 	if err := b.nodes.check(ctx); err != nil {
 		return nil, err
 	}
-	probes := b.nodes.probeAll(ctx, b.nodes.opts.Timeout)
+	probes := b.nodes.probeAll(ctx, b.nodes.patience(), b.nodes.patience())
 	closeExcept(probes, nil)
 	slices.SortFunc(probes, func(p, q probe) int { return cmp.Compare(p.addr, q.addr) })
 	findings := apiconv.Map(withoutUnusedLoopback(probes), b.checkNode)

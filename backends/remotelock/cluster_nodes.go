@@ -21,7 +21,7 @@ func (b *Backend) ClusterOrNodes(ctx context.Context, f func(dlmv1connect.Cluste
 	if current.info.Available {
 		return b.callCluster(ctx, current, f)
 	}
-	probes := b.nodes.probeAll(ctx, b.nodes.opts.Timeout)
+	probes := b.nodes.probeAll(ctx, b.nodes.patience(), b.nodes.patience())
 	defer closeExcept(probes, nil)
 	if err := checkOneCluster(probes); err != nil {
 		return err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
@@ -11,7 +12,7 @@ import (
 )
 
 // Refusals by the daemon. All match [driver.ErrNotApplied]. A manager retries
-// ErrRateLimited; the others are also a [driver.RefusedError], and fail a new call at once.
+// ErrRateLimited, which is also the error of a busy node; the others are also a [driver.RefusedError], and fail a new call at once.
 var (
 	ErrUnauthenticated  = apiconv.ErrUnauthenticated
 	ErrPermissionDenied = apiconv.ErrPermissionDenied
@@ -30,14 +31,17 @@ func (b *Backend) rpcError(ctx context.Context, n *node, err error) error {
 		return driver.ErrClosed
 	}
 	if err := contextError(ctx); err != nil {
-		return err
+		return b.nodes.explainTimeout(n, err)
 	}
 	if detail := apiconv.Detail(err); detail != nil {
 		err = apiconv.DecodeError(detail)
 		n.noteError(err)
 		return err
 	}
-	n.retire()
+	// A proxy that throttles would only be further loaded by new connections.
+	if foreign, ok := errors.AsType[*foreignResponseError](err); !ok || foreign.status != http.StatusTooManyRequests {
+		n.retire()
+	}
 	// The cause stays text: it may be the end of a context that is not the caller's.
 	return &driver.UnreachableError{Err: fmt.Errorf("request to %s failed: %s", n.addr, err.Error())}
 }

@@ -22,7 +22,7 @@ func (b *Backend) Extend(ctx context.Context, batch []driver.Renewal) {
 	}
 	for chunk := range slices.Chunk(valid, apiconv.MaxSteps) {
 		b.renew(ctx, chunk)
-		if failed := slices.DeleteFunc(chunk, func(r *driver.Renewal) bool { return !nodeFailed(r.Err) }); len(failed) > 0 {
+		if failed := slices.DeleteFunc(chunk, func(r *driver.Renewal) bool { return !nodeFailed(r.Err) }); len(failed) > 0 && ctx.Err() == nil {
 			b.renew(ctx, failed)
 		}
 	}

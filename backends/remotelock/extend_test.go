@@ -39,8 +39,8 @@ func (n *renewingNode) Batch(_ context.Context, req *dlmv1.BatchRequest) (*dlmv1
 }
 
 func openOnRenewingNode(t *testing.T, cluster string) (*Backend, *renewingNode) {
-	fake, nodes := new(renewingNode), newSelector(nil, Options{Timeout: time.Minute})
-	nodes.node = &node{steps: fake, conn: fake, current: t.Context()}
+	fake, nodes := new(renewingNode), newSelector(nil, settings{Options: Options{Timeout: time.Minute}})
+	nodes.node = &node{steps: fake, conn: fake, current: t.Context(), info: new(dlmv1.InfoResponse)}
 	nodes.node.clocks.observe(nil)
 	b := newBackend(nodes, &dlmv1.InfoResponse{ClusterId: cluster})
 	t.Cleanup(func() { b.Close() })
@@ -101,7 +101,7 @@ func TestDeliveryOfRenewalsHoldsOnlyRenewals(t *testing.T) {
 		var calls []*call
 		for i := range 3 {
 			renewal := &dlmv1.Step{Op: &dlmv1.Step_Extend{Extend: apiconv.EncodeLease(renewalsOf(i, 1)[0].Lease)}}
-			calls = append(calls, &call{steps: []*dlmv1.Step{renewal}, reply: batch.NewReply()})
+			calls = append(calls, &call{ctx: t.Context(), steps: []*dlmv1.Step{renewal}, reply: batch.NewReply()})
 		}
 		callers.Go(func() { b.sendRenewals(calls) })
 		<-calls[0].reply.Ready()

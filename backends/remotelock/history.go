@@ -55,7 +55,7 @@ func (b *Backend) History(ctx context.Context, q history.Query) (history.Page, e
 	} else if errors.As(err, new(*driver.UnreachableError)) { // a new connection may work
 		skip = ""
 	}
-	probes := b.nodes.probeAll(ctx, historyGrace)
+	probes := b.nodes.probeAll(ctx, b.nodes.patience(), historyGrace)
 	defer closeExcept(probes, nil)
 	probes = slices.DeleteFunc(slices.Clone(probes), func(p probe) bool { return p.addr == skip || b.nodes.rejectForeign(p).err != nil })
 	if answers = append(answers, b.queryNodes(ctx, probes, q)...); len(answers) == 0 {
@@ -128,6 +128,12 @@ func (b *Backend) recheck(ctx context.Context, q history.Query, answers []answer
 }
 
 func (b *Backend) queryNode(ctx context.Context, n *node, q history.Query) (history.Page, error) {
+	leave, err := b.enterRead(ctx)
+	if err != nil {
+		return history.Page{}, err
+	}
+	defer leave()
+	defer b.nodes.watch(ctx, n)()
 	res, err := dlmv1connect.NewHistoryServiceClient(n, n.url, clientOptions).Query(ctx, apiconv.EncodeQuery(q))
 	return apiconv.DecodePage(res), b.historyError(ctx, n, err)
 }
@@ -141,6 +147,7 @@ func (b *Backend) ReportHold(ctx context.Context, h history.Hold) error {
 	if err := cmp.Or(err, apiconv.CheckNames(h.Key, h.Owner)); err != nil {
 		return err
 	}
+	defer b.nodes.watch(ctx, n)()
 	_, err = dlmv1connect.NewHistoryServiceClient(n, n.url, clientOptions).Report(ctx, &dlmv1.ReportRequest{
 		Key: h.Key, Owner: h.Owner, Token: h.Token, ExitStatus: apiconv.EncodeExitStatus(h.ExitStatus), LossReason: apiconv.Note(h.Reason),
 		PlannedExpiry: h.Planned || !h.Expires.IsZero(),

@@ -3,6 +3,7 @@ package remotelock
 import (
 	"cmp"
 	"context"
+	"fmt"
 
 	"github.com/go-dlm/dlm"
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
@@ -10,15 +11,39 @@ import (
 	"github.com/go-dlm/dlm/internal/apiconv"
 )
 
+// maxReads keeps reads from using up the 1,000 streams of a connection, which renewals need.
+const maxReads = 256
+
+// enterRead waits until another read may start.
+func (b *Backend) enterRead(ctx context.Context) (leave func(), err error) {
+	select {
+	case b.reads <- struct{}{}:
+		return func() { <-b.reads }, nil
+	case <-ctx.Done():
+		return nil, apiconv.NotApplied(fmt.Errorf("the client is busy with %d other reads: %w", maxReads, ctx.Err()))
+	}
+}
+
 // read runs a call without effects, and repeats it once if its node fails.
 func read[T any](ctx context.Context, b *Backend, rpc func(*node) (*T, error)) (*T, error) {
+	if err := b.nodes.check(ctx); err != nil {
+		return nil, err
+	}
+	leave, err := b.enterRead(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
 	for retry := true; ; retry = false {
 		n, err := b.nodes.get(ctx)
 		if err != nil {
 			return nil, err
 		}
+		stop := b.nodes.watch(ctx, n)
 		res, err := rpc(n)
-		if err = b.rpcError(ctx, n, err); !retry || !nodeFailed(err) {
+		stop()
+		err = b.rpcError(ctx, n, err)
+		if !retry || !nodeFailed(err) || ctx.Err() != nil {
 			return res, err
 		}
 	}

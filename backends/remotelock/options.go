@@ -13,9 +13,10 @@ import (
 )
 
 const (
-	defaultTimeout = 2 * time.Second
-	minTimeout     = 100 * time.Millisecond
-	maxTimeout     = time.Minute
+	defaultTimeout     = 2 * time.Second
+	defaultDialTimeout = 10 * time.Second
+	minTimeout         = 100 * time.Millisecond
+	maxTimeout         = time.Minute
 )
 
 // Options configures a backend. Nil means the defaults.
@@ -32,8 +33,9 @@ type Options struct {
 	// Path is the path under which a reverse proxy serves the daemon, such as "/dlm".
 	// It is no prefix for keys.
 	Path string
-	// Timeout is how long a node may take to respond before the backend leaves
-	// it. Keep it below a third of the shortest TTL. From 100ms to 1m. Defaults to 2s.
+	// Timeout is how long a node may take to respond before the backend tries
+	// another. It grows up to eightfold while responses are slow. Keep it below a third
+	// of the shortest TTL. From 100ms to 1m. Defaults to 2s, and to 10s for connecting.
 	Timeout time.Duration
 	// Resolver looks up the endpoints. Defaults to [net.DefaultResolver].
 	Resolver *net.Resolver
@@ -41,8 +43,15 @@ type Options struct {
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 }
 
-func (o *Options) withDefaults() (Options, error) {
-	out := *cmp.Or(o, &Options{})
+// settings are options with their defaults.
+type settings struct {
+	Options
+	minDialTimeout time.Duration
+}
+
+func (o *Options) withDefaults() (settings, error) {
+	out := settings{Options: *cmp.Or(o, &Options{})}
+	out.minDialTimeout = cmp.Or(out.Timeout, defaultDialTimeout)
 	out.Timeout = cmp.Or(out.Timeout, defaultTimeout)
 	out.Resolver = cmp.Or(out.Resolver, net.DefaultResolver)
 	if out.Timeout < minTimeout || out.Timeout > maxTimeout {

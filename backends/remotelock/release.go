@@ -53,7 +53,8 @@ func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) ([]
 		return nil, err
 	}
 	req := &dlmv1.ForceReleaseRequest{Key: key, Token: token, Label: apiconv.Note(forcedby.FromContext(ctx))}
-	req.Deadline, req.OtherDeadlines = n.clocks.after(b.nodeTimeout())
+	req.Deadline, req.OtherDeadlines = n.clocks.after(startWithin(b.nodes.patience()))
+	defer b.nodes.watch(ctx, n)()
 	res, err := n.locks.ForceRelease(ctx, req)
 	removed := slices.Concat(res.GetRemoved(), apiconv.Detail(err).GetRemoved())
 	return apiconv.Map(removed, apiconv.DecodeHolder), b.rpcError(ctx, n, err)

@@ -13,6 +13,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/apiconv"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/lease"
 )
 
 // selectionGrace is how long other nodes may take once one has responded.
@@ -20,27 +21,38 @@ const selectionGrace = 200 * time.Millisecond
 
 const redialPause = 100 * time.Millisecond
 
+// busyClient is the number of requests after which a client of a follower looks for the
+// leader. Saving a hop is then worth the handshakes.
+const busyClient = 1000
+
 // selector keeps a connection to the best node, and owns the backend's goroutines.
 type selector struct {
 	endpoints []string
-	opts      Options
+	opts      settings
 	tasks     *task.Group
+	created   time.Time
 
 	mu        sync.Mutex
 	node      *node
 	selecting *selection
-	clusterID string // of the first cluster used
+	clusterID string        // of the first cluster used
+	latency   lease.Latency // of responses, on a clock that starts at created
 }
 
 // selection is a search for a node, shared by all calls that need one.
 type selection struct {
-	done chan struct{}
-	node *node
-	err  error
+	done   chan struct{}
+	cancel context.CancelFunc
+	node   *node
+	err    error // nil without a node if the search was canceled
 }
 
-func newSelector(endpoints []string, opts Options) *selector {
-	return &selector{endpoints: endpoints, opts: opts, tasks: task.NewGroup()}
+// finder returns a new connection to use in place of the previous node, which may be nil.
+// It returns neither a node nor an error to keep that one.
+type finder func(ctx context.Context, previous *node) (*node, error)
+
+func newSelector(endpoints []string, opts settings) *selector {
+	return &selector{endpoints: endpoints, opts: opts, tasks: task.NewGroup(), created: time.Now()}
 }
 
 func (s *selector) close() {
@@ -63,67 +75,128 @@ func (s *selector) check(ctx context.Context) error {
 
 // get returns the current node, and selects one if necessary.
 func (s *selector) get(ctx context.Context) (*node, error) {
-	s.mu.Lock()
-	n := s.node
-	if err := s.check(ctx); err != nil || n != nil && n.usable() {
+	for {
+		s.mu.Lock()
+		n := s.node
+		if err := s.check(ctx); err != nil || n != nil && n.usable() {
+			s.mu.Unlock()
+			return n, err
+		}
+		if n != nil {
+			n.retire()
+		}
+		s.startSelection(s.findSuccessor)
+		pending := s.selecting
 		s.mu.Unlock()
-		return n, err
-	}
-	if s.selecting == nil {
-		s.selecting = &selection{done: make(chan struct{})}
-		s.tasks.Go(func() { s.replace(n) })
-	}
-	pending := s.selecting
-	s.mu.Unlock()
-	select {
-	case <-pending.done:
-		return pending.node, cmp.Or(s.check(ctx), pending.err)
-	case <-ctx.Done():
-		err := fmt.Errorf("no response from %s: %w", strings.Join(s.endpoints, ","), ctx.Err())
-		return nil, apiconv.NotApplied(&driver.UnreachableError{Err: err})
+		select {
+		case <-pending.done:
+		case <-ctx.Done():
+			err := fmt.Errorf("no response from %s: %w", strings.Join(s.endpoints, ","), ctx.Err())
+			return nil, apiconv.NotApplied(&driver.UnreachableError{Err: err})
+		}
+		if pending.node != nil || pending.err != nil {
+			return pending.node, cmp.Or(s.check(ctx), pending.err)
+		}
 	}
 }
 
-// await is get, but allows for a daemon that is just starting.
+// await is get, but allows for a daemon that is just starting, or busy with other connections.
 func (s *selector) await(ctx context.Context) (*node, error) {
-	for start := time.Now(); ; {
+	start := time.Now()
+	for failures := 1; ; failures++ {
 		n, err := s.get(ctx)
-		if !errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, driver.ErrInvalid) || time.Since(start) >= s.opts.Timeout {
+		starting := errors.Is(err, syscall.ECONNREFUSED) && time.Since(start) < s.opts.Timeout
+		busy := errors.Is(err, errBusy) && time.Since(start) < s.dialTimeout()
+		if !starting && !busy || errors.Is(err, driver.ErrInvalid) {
 			return n, err
 		}
-		if task.Sleep(ctx, redialPause) != nil {
+		pause := redialPause
+		if busy {
+			pause += task.Backoff(failures)
+		}
+		if task.Sleep(ctx, pause) != nil {
 			return nil, errors.Join(err, ctx.Err())
 		}
 	}
 }
 
-// replace selects the successor of a node, which may be nil.
-func (s *selector) replace(previous *node) {
+// startSelection searches for a node, unless a search is under way. The mutex is held.
+func (s *selector) startSelection(find finder) {
+	if s.selecting != nil {
+		return
+	}
+	ctx, cancel := context.WithCancel(s.tasks.Context())
+	s.selecting = &selection{done: make(chan struct{}), cancel: cancel}
+	previous := s.node
+	s.tasks.Go(func() {
+		defer cancel()
+		n, err := find(ctx, previous)
+		s.endSelection(ctx, n, err)
+	})
+}
+
+// findSuccessor asks all nodes until it knows the cluster, because they might belong to
+// different ones. After that any node will do, and a failover costs one handshake.
+func (s *selector) findSuccessor(ctx context.Context, previous *node) (*node, error) {
+	var probes []probe
 	var avoid string
 	if previous != nil {
 		avoid = previous.addr
-		previous.retire()
 	}
-	probes := s.probeAll(s.tasks.Context(), selectionGrace)
+	if previous == nil || previous.info.ClusterId == "" && !previous.info.Available {
+		probes = s.probeAll(ctx, s.dialTimeout(), selectionGrace)
+	} else {
+		probes = s.probeInTurn(ctx, avoid)
+	}
 	n, err := choose(apiconv.Map(probes, s.rejectForeign), avoid)
 	closeExcept(probes, n)
+	return n, err
+}
 
+// findLeader keeps the previous node unless the leader has another address.
+func (s *selector) findLeader(ctx context.Context, previous *node) (*node, error) {
+	probes := s.probeAll(ctx, s.patience(), selectionGrace)
+	n, err := choose(apiconv.Map(probes, s.rejectForeign), "")
+	if err != nil || !n.info.Leader || n.addr == previous.addr {
+		n = nil
+	}
+	closeExcept(probes, n)
+	return n, nil
+}
+
+// endSelection makes n the current node, unless it is nil or the search was canceled.
+func (s *selector) endSelection(ctx context.Context, n *node, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err == nil {
-		s.clusterID = cmp.Or(s.clusterID, n.info.ClusterId)
-		if n.addr == avoid {
-			n.clocks.inherit(&previous.clocks)
-		}
-		s.node, n.since = n, time.Now()
-		n.current, n.retire = context.WithCancel(s.tasks.Context())
-		if !s.tasks.Go(func() { s.closeWhenRetired(n) }) {
-			n.conn.Close()
-		}
+	switch {
+	case ctx.Err() != nil && n != nil:
+		n.conn.Close()
+	case ctx.Err() != nil:
+	case n != nil:
+		s.adopt(n)
+		s.selecting.node = n
+	default:
+		s.selecting.err = err
 	}
-	s.selecting.node, s.selecting.err = n, err
 	close(s.selecting.done)
 	s.selecting = nil
+}
+
+// adopt replaces the current node. The mutex is held.
+func (s *selector) adopt(n *node) {
+	if previous := s.node; previous != nil {
+		previous.retire()
+		if n.addr == previous.addr {
+			n.clocks.inherit(&previous.clocks)
+		}
+	}
+	s.clusterID = cmp.Or(s.clusterID, n.info.ClusterId)
+	s.latency.Record(n.greeting, time.Since(s.created))
+	s.node, n.since = n, time.Now()
+	n.current, n.retire = context.WithCancel(s.tasks.Context())
+	if !s.tasks.Go(func() { s.closeWhenRetired(n) }) {
+		n.conn.Close()
+	}
 }
 
 var errForeignCluster = errors.New("the node is not in the cluster that this client has used; if that was replaced, restart the client")
@@ -149,9 +222,15 @@ func (s *selector) pinCluster(id string) error {
 	return nil
 }
 
-// closeWhenRetired lets the calls in progress finish first.
+// closeWhenRetired lets the batches in progress finish first. Other calls get some time
+// too, unless the node was left for its silence.
 func (s *selector) closeWhenRetired(n *node) {
 	<-n.current.Done()
-	_ = task.Sleep(s.tasks.Context(), s.opts.Timeout)
-	n.conn.Close()
+	s.mu.Lock()
+	silent := n.silent
+	s.mu.Unlock()
+	if !silent {
+		_ = task.Sleep(s.tasks.Context(), s.patience())
+	}
+	n.closeWhenUnused()
 }

@@ -38,8 +38,8 @@ type http1Pool struct {
 	urgent, steps, others *http.Transport
 }
 
-func newHTTP1Pool(t target, opts *Options) *http1Pool {
-	p := &http1Pool{addr: t.addr, dial: opts.Dial, limit: opts.Timeout}
+func newHTTP1Pool(t target, opts *settings) *http1Pool {
+	p := &http1Pool{addr: t.addr, dial: opts.Dial, limit: opts.minDialTimeout}
 	if p.dial == nil {
 		p.dial = new(net.Dialer).DialContext
 	}

@@ -112,7 +112,7 @@ func TestDeadlineHoldsOnEveryKnownProcess(t *testing.T) {
 	n.clocks.inherit(&earlier)
 	_, err := b.ForceRelease(t.Context(), "k", 0)
 	daemontest.WantError(t, err, apiconv.ErrUnavailable, "expired")
-	results, err := b.roundTrip(n, []*dlmv1.Step{{Op: &dlmv1.Step_Acquire{Acquire: apiconv.EncodeRequest(request)}}})
+	results, err := b.newRequest(nil, []*dlmv1.Step{{Op: &dlmv1.Step_Acquire{Acquire: apiconv.EncodeRequest(request)}}}).run(n)
 	must(t, err)
-	daemontest.WantError(t, apiconv.DecodeError(results[0].Error), apiconv.ErrUnavailable, "expired")
+	daemontest.WantError(t, apiconv.DecodeError(results[0].Error), ErrRateLimited, "expired")
 }

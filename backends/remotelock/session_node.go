@@ -28,6 +28,10 @@ import (
 // maxResponseBytes fits a listing of a million holders.
 const maxResponseBytes = 256 << 20
 
+// idlePing is the silence after which a connection is pinged. Pings of idle clients would
+// cost a node more than their renewals; requests find a frozen node by themselves.
+const idlePing = 15 * time.Second
+
 var clientOptions = connect.WithReadMaxBytes(maxResponseBytes)
 
 // connection is an HTTP/2 [http.ClientConn], or an http1Pool.
@@ -48,6 +52,17 @@ type node struct {
 	info      *dlmv1.InfoResponse
 	clocks    clocks
 	chain     atomic.Pointer[[]*x509.Certificate] // the server's, as verified
+	greeting  time.Duration                       // the round trip of the first request
+	pinging   atomic.Bool
+
+	mu      sync.Mutex
+	batches int  // in progress
+	closing bool // the last batch closes the connection
+
+	// selector.mu guards these.
+	responses int  // to batches and pings
+	overdue   int  // requests
+	silent    bool // a request was overdue, and the node has not recovered
 
 	// Set when the node is selected.
 	since   time.Time
@@ -57,9 +72,12 @@ type node struct {
 
 // dial connects to a target and asks for its state. It uses HTTP/1.1 only if HTTP/2
 // is not available.
-func dial(ctx context.Context, t target, opts *Options) (*node, error) {
+func dial(ctx context.Context, t target, opts *settings) (*node, error) {
 	n, config := newNode(t, opts), opts.tlsFor(t)
 	conn, err := dialHTTP2(ctx, t.addr, config, opts)
+	if refusedByGate(err) {
+		return nil, &driver.UnreachableError{Err: fmt.Errorf("%w (%w)", errBusy, err)}
+	}
 	if err != nil {
 		return nil, &driver.UnreachableError{Err: explainDial(err, config)}
 	}
@@ -82,7 +100,18 @@ func dial(ctx context.Context, t target, opts *Options) (*node, error) {
 	return nil, handshakeError(err, config)
 }
 
-func newNode(t target, opts *Options) *node {
+var errBusy = errors.New("the node is busy with other connections; try again in a second")
+
+// refusedByGate reports whether err is the TLS alert with which a node sheds handshakes.
+// Package tls does not export the type of a received alert.
+func refusedByGate(err error) bool {
+	op, ok := errors.AsType[*net.OpError](err)
+	return ok && op.Op == "remote error" && op.Err.Error() == tls.AlertError(alertInternalError).Error()
+}
+
+const alertInternalError = 80
+
+func newNode(t target, opts *settings) *node {
 	_, port, _ := net.SplitHostPort(t.addr)
 	base := url.URL{Scheme: "http", Host: net.JoinHostPort(t.host, port), Path: opts.Path}
 	if opts.TLSSource != nil {
@@ -95,12 +124,12 @@ func newNode(t target, opts *Options) *node {
 }
 
 // dialHTTP2 returns nil if the TLS handshake selects another protocol.
-func dialHTTP2(ctx context.Context, addr string, config *tls.Config, opts *Options) (*http.ClientConn, error) {
+func dialHTTP2(ctx context.Context, addr string, config *tls.Config, opts *settings) (*http.ClientConn, error) {
 	transport := &http.Transport{
 		DialContext:     opts.Dial,
 		TLSClientConfig: config,
 		Protocols:       new(http.Protocols),
-		HTTP2:           &http.HTTP2Config{SendPingTimeout: opts.Timeout / 2, PingTimeout: opts.Timeout / 2, WriteByteTimeout: opts.Timeout},
+		HTTP2:           &http.HTTP2Config{SendPingTimeout: idlePing, PingTimeout: max(idlePing, maxTimeouts*opts.Timeout)},
 	}
 	if config == nil {
 		transport.Protocols.SetUnencryptedHTTP2(true)
@@ -132,8 +161,9 @@ func (n *node) greet(ctx context.Context, conn connection, attempts int) error {
 	for attempt := 1; ; attempt++ {
 		running.Go(func() {
 			defer cancel()
+			sent := time.Now()
 			info, err := n.steps.Info(ctx, &dlmv1.InfoRequest{})
-			first.Do(func() { n.info, failure = info, err })
+			first.Do(func() { n.info, n.greeting, failure = info, time.Since(sent), err })
 		})
 		if attempt == attempts || task.Sleep(ctx, n.timeout/4) != nil {
 			break
@@ -191,6 +221,29 @@ func (n *node) Do(req *http.Request) (*http.Response, error) {
 	}
 	n.noteChain(resp.TLS)
 	return fromDaemon(resp)
+}
+
+// keepOpen keeps the connection of a retired node open until done is called.
+func (n *node) keepOpen() (done func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.batches++
+	return func() {
+		n.mu.Lock()
+		n.batches--
+		last := n.batches == 0 && n.closing
+		n.mu.Unlock()
+		if last {
+			n.conn.Close()
+		}
+	}
+}
+
+func (n *node) closeWhenUnused() {
+	defer n.keepOpen()()
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.closing = true
 }
 
 func (n *node) usable() bool { return n.current.Err() == nil && n.conn.Available() > 0 }

@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
@@ -20,15 +22,27 @@ type probe struct {
 	err  error
 }
 
+// dialTimeout is how long a new connection may take. A slow node needs several round trips
+// for it, and a second handshake would not be faster than the first.
+func (s *selector) dialTimeout() time.Duration { return max(s.patience(), s.opts.minDialTimeout) }
+
 // probeAll connects to all addresses, and returns the results in order of
 // arrival. It waits at most grace after the first success.
-func (s *selector) probeAll(ctx context.Context, grace time.Duration) []probe {
+func (s *selector) probeAll(ctx context.Context, timeout, grace time.Duration) []probe {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	results := make(chan probe)
 	var running sync.WaitGroup
 	for _, endpoint := range s.endpoints {
-		running.Go(func() { s.probeEndpoint(ctx, endpoint, results) })
+		running.Go(func() {
+			found := s.lookUp(ctx, endpoint)
+			for _, failure := range found.failures {
+				results <- failure
+			}
+			for _, t := range found.targets {
+				running.Go(func() { results <- s.probe(ctx, t, timeout) })
+			}
+		})
 	}
 	go func() {
 		running.Wait()
@@ -43,22 +57,84 @@ func (s *selector) probeAll(ctx context.Context, grace time.Duration) []probe {
 	return probes
 }
 
-func (s *selector) probeEndpoint(ctx context.Context, endpoint string, results chan<- probe) {
-	// DNS has its own timeouts, and needs more than ours to try a second server.
-	targets, err := resolve(ctx, s.opts.Resolver, endpoint)
-	if err != nil || len(targets) == 0 {
-		results <- probe{addr: endpoint, err: &driver.UnreachableError{Err: cmp.Or(err, errors.New("no DNS records"))}}
-	}
-	ctx, cancel := context.WithTimeout(ctx, s.opts.Timeout)
+// probeInTurn connects to one address after the other, in random order and to avoid last,
+// until a node can serve. It goes on to the next when one fails or is slow, and abandons
+// none for being slow.
+func (s *selector) probeInTurn(ctx context.Context, avoid string) (probes []probe) {
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	var running sync.WaitGroup
-	for _, t := range targets {
-		running.Go(func() {
-			n, err := dial(ctx, t, &s.opts)
-			results <- probe{t.addr, n, err}
-		})
+	lookups, results := make(chan lookup), make(chan probe)
+	for _, i := range rand.Perm(len(s.endpoints)) {
+		go func() { lookups <- s.lookUp(ctx, s.endpoints[i]) }()
 	}
-	running.Wait()
+	hedge := time.NewTicker(s.patience() / 2)
+	defer hedge.Stop()
+	var targets []target
+	resolving, dialing := len(s.endpoints), 0
+	due, waited, responded := true, false, false
+	for resolving+dialing > 0 || len(targets) > 0 && ctx.Err() == nil {
+		// The address to avoid waits for the other endpoints to be resolved.
+		if due && len(targets) > 0 && ctx.Err() == nil && (targets[0].addr != avoid || resolving == 0 || waited) {
+			t := targets[0]
+			go func() { results <- s.probe(ctx, t, s.dialTimeout()) }()
+			targets = targets[1:]
+			dialing++
+			due = false
+		}
+		if responded && len(targets) == 0 {
+			time.AfterFunc(selectionGrace, cancel)
+		}
+		select {
+		case found := <-lookups:
+			resolving--
+			probes = append(probes, found.failures...)
+			targets = dialOrder(append(targets, found.targets...), avoid)
+		case p := <-results:
+			dialing--
+			probes = append(probes, p)
+			due = true
+			usable := s.rejectForeign(p).err == nil
+			responded = responded || usable
+			if usable && p.node.info.Available {
+				cancel()
+			}
+		case <-hedge.C:
+			due, waited = true, true
+		}
+	}
+	return probes
+}
+
+// dialOrder shuffles targets, and puts the address to avoid last.
+func dialOrder(targets []target, avoid string) []target {
+	rand.Shuffle(len(targets), func(i, j int) { targets[i], targets[j] = targets[j], targets[i] })
+	if i := slices.IndexFunc(targets, func(t target) bool { return t.addr == avoid }); i >= 0 {
+		last := len(targets) - 1
+		targets[i], targets[last] = targets[last], targets[i]
+	}
+	return targets
+}
+
+// lookup is the result of resolving an endpoint. An SRV name can have both targets and a failure.
+type lookup struct {
+	targets  []target
+	failures []probe
+}
+
+// lookUp has no timeout: DNS has its own, and needs more than ours to try a second server.
+func (s *selector) lookUp(ctx context.Context, endpoint string) lookup {
+	targets, err := resolve(ctx, s.opts.Resolver, endpoint)
+	if err == nil && len(targets) > 0 {
+		return lookup{targets: targets}
+	}
+	return lookup{targets, []probe{{addr: endpoint, err: &driver.UnreachableError{Err: cmp.Or(err, errors.New("no DNS records"))}}}}
+}
+
+func (s *selector) probe(ctx context.Context, t target, timeout time.Duration) probe {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	n, err := dial(ctx, t, &s.opts)
+	return probe{t.addr, n, err}
 }
 
 func closeExcept(probes []probe, keep *node) {

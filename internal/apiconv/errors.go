@@ -3,8 +3,11 @@ package apiconv
 import (
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"slices"
+	"strconv"
+	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -92,6 +95,25 @@ func Refusef(sentinel error, format string, args ...any) error {
 	return NotApplied(fmt.Errorf("%w: %s", sentinel, fmt.Sprintf(format, args...)))
 }
 
+// busyError is a refusal that says when to return. A manager waits that long before it
+// repeats a new acquisition.
+type busyError struct {
+	error
+	retryAfter time.Duration
+}
+
+func (e *busyError) Unwrap() error             { return e.error }
+func (e *busyError) RetryAfter() time.Duration { return e.retryAfter }
+
+// maxRetryAfter bounds the pause that a server can impose.
+const maxRetryAfter = time.Minute
+
+// Busy returns the error for a request that an overloaded node did not start. It matches
+// ErrRateLimited, which clients of all releases retry on the same connection.
+func Busy(cause string, retryAfter time.Duration) error {
+	return &busyError{Refusef(ErrRateLimited, "the node is busy: %s; retry after %v", cause, retryAfter), retryAfter}
+}
+
 // Invalidf returns an error that matches driver.ErrInvalid.
 func Invalidf(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", driver.ErrInvalid, fmt.Sprintf(format, args...))
@@ -109,6 +131,9 @@ func EncodeError(err error) *dlmv1.Error {
 	}
 	out := &dlmv1.Error{Reason: ReasonOf(err), Message: text(err.Error()), NotApplied: errors.Is(err, driver.ErrNotApplied)}
 	out.StoreUnreachable = errors.As(err, new(*driver.UnreachableError)) || errors.As(err, new(*net.OpError))
+	if e, ok := errors.AsType[*busyError](err); ok {
+		out.RetryAfter = durationpb.New(e.retryAfter)
+	}
 	if e, ok := errors.AsType[*driver.RefusedError](err); ok {
 		out.Message, out.NotApplied, out.StoreRefused = text("the store refuses the daemon: "+e.Err.Error()), true, true
 	} else if e, ok := errors.AsType[*driver.HeldError](err); ok {
@@ -149,6 +174,9 @@ func DecodeError(e *dlmv1.Error) error {
 	if e.GetStoreUnreachable() {
 		return &driver.UnreachableError{Err: err}
 	}
+	if wait := e.GetRetryAfter().AsDuration(); wait > 0 {
+		return &busyError{err, min(wait, maxRetryAfter)}
+	}
 	return err
 }
 
@@ -178,6 +206,9 @@ func Status(e *dlmv1.Error) *connect.Error {
 	status := connect.NewError(classOf(e.GetReason()).code, errors.New(e.GetMessage()))
 	if detail, err := connect.NewErrorDetail(e); err == nil {
 		status.AddDetail(detail)
+	}
+	if wait := e.GetRetryAfter().AsDuration(); wait > 0 {
+		status.Meta().Set("Retry-After", strconv.Itoa(int(math.Ceil(wait.Seconds()))))
 	}
 	return status
 }

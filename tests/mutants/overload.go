@@ -1,5 +1,7 @@
 package main
 
+const simulationPackage = "./internal/daemon/simulation"
+
 // overloadMutants are bugs that discard a late response, or add load to a slow store.
 var overloadMutants = []mutant{
 	{
@@ -57,5 +59,68 @@ var overloadMutants = []mutant{
 		old:  "b.trip = 2 * stall / stallTrips",
 		new:  "b.trip = 0",
 		pkg:  "./driver/flow", test: "^TestBatcher$",
+	},
+	{
+		name: "overload/slow-node-is-abandoned",
+		file: "backends/remotelock/session_overdue.go",
+		old:  "max(patienceTrips*s.latency.Slowest(), s.opts.Timeout)",
+		new:  "s.opts.Timeout",
+		pkg:  simulationPackage, test: "^TestSlowNodesServeDefaultClients$/^the_store_takes_3s$",
+	},
+	{
+		name: "overload/frozen-node-is-kept",
+		file: "backends/remotelock/session_overdue.go",
+		old:  "n.overdue++\n\ts.seekSuccessor(n)",
+		new:  "n.overdue++",
+		pkg:  simulationPackage, test: "^TestFrozenNodeIsLeftAfterTwoSeconds$",
+	},
+	{
+		name: "overload/failover-dials-all-nodes",
+		file: "backends/remotelock/session.go",
+		old:  "probes = s.probeInTurn(ctx, avoid)",
+		new:  "probes = s.probeAll(ctx, s.dialTimeout(), selectionGrace)",
+		pkg:  simulationPackage, test: "^TestFrozenNodeIsLeftAfterTwoSeconds$",
+	},
+	{
+		name: "overload/oldest-handshake-goes-first",
+		file: "internal/daemon/server/handshake.go",
+		old:  "g.waiting = append(g.waiting, turn)",
+		new:  "g.waiting = slices.Insert(g.waiting, 0, turn)",
+		pkg:  simulationPackage, test: "^TestGateServesTheNewestHandshakes$",
+	},
+	{
+		name: "overload/silent-peer-holds-the-gate",
+		file: "internal/daemon/server/handshake.go",
+		old:  "if g := c.gate.Swap(nil); g != nil {\n\t\tg.leave()",
+		new:  "if g := c.gate.Swap(nil); g != nil {\n\t\ttime.AfterFunc(time.Second, g.leave)",
+		pkg:  simulationPackage, test: "^TestSilentPeersDoNotHoldTheGate$",
+	},
+	{
+		name: "overload/reads-are-not-shed",
+		file: "internal/daemon/server/shedding.go",
+		old:  "if s.delay() > readDelay {",
+		new:  "if s.delay() > time.Hour {",
+		pkg:  simulationPackage, test: "^TestShedding$",
+	},
+	{
+		name: "overload/moved-waiter-is-shed",
+		file: "internal/daemon/server/reclaim.go",
+		old:  "if err != nil && req.Enqueue &&",
+		new:  "if err != nil && !req.Enqueue &&",
+		pkg:  simulationPackage, test: "^TestShedding$",
+	},
+	{
+		name: "overload/free-key-needs-room-for-a-waiter",
+		file: "internal/daemon/server/store.go",
+		old:  "if from == 0 && errors.Is(err, errCannotWait) {",
+		new:  "if from < 0 && errors.Is(err, errCannotWait) {",
+		pkg:  "./internal/daemon/server", test: "^TestFreeKeyIsGrantedAtMaxWaiters$",
+	},
+	{
+		name: "overload/canceled-scans-pile-up",
+		file: "backends/raftlock/internal/link/client.go",
+		old:  "sent && req.Query != nil)",
+		new:  "false)",
+		pkg:  "./backends/raftlock/internal/link", test: "^TestCanceledScansDoNotPileUp$",
 	},
 }

@@ -1512,7 +1512,9 @@ type Error struct {
 	StoreUnreachable bool `protobuf:"varint,9,opt,name=store_unreachable,json=storeUnreachable,proto3" json:"store_unreachable,omitempty"`
 	// Set if the store refuses the node, for example its credentials. That lasts
 	// until an operator fixes it.
-	StoreRefused  bool `protobuf:"varint,10,opt,name=store_refused,json=storeRefused,proto3" json:"store_refused,omitempty"`
+	StoreRefused bool `protobuf:"varint,10,opt,name=store_refused,json=storeRefused,proto3" json:"store_refused,omitempty"`
+	// Set if the node is busy: how long to wait before sending the request again.
+	RetryAfter    *durationpb.Duration `protobuf:"bytes,11,opt,name=retry_after,json=retryAfter,proto3" json:"retry_after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1630,6 +1632,13 @@ func (x *Error) GetStoreRefused() bool {
 		return x.StoreRefused
 	}
 	return false
+}
+
+func (x *Error) GetRetryAfter() *durationpb.Duration {
+	if x != nil {
+		return x.RetryAfter
+	}
+	return nil
 }
 
 type isError_Detail interface {
@@ -4663,7 +4672,7 @@ const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\x06Waiter\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12 \n" +
 	"\x04mode\x18\x02 \x01(\x0e2\f.dlm.v1.ModeR\x04mode\x123\n" +
-	"\awaiting\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\awaiting\"\xae\x03\n" +
+	"\awaiting\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\awaiting\"\xea\x03\n" +
 	"\x05Error\x12&\n" +
 	"\x06reason\x18\x01 \x01(\x0e2\x0e.dlm.v1.ReasonR\x06reason\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1f\n" +
@@ -4676,7 +4685,9 @@ const file_dlm_v1_dlm_proto_rawDesc = "" +
 	"\aremoved\x18\b \x03(\v2\x0e.dlm.v1.HolderR\aremoved\x12+\n" +
 	"\x11store_unreachable\x18\t \x01(\bR\x10storeUnreachable\x12#\n" +
 	"\rstore_refused\x18\n" +
-	" \x01(\bR\fstoreRefusedB\b\n" +
+	" \x01(\bR\fstoreRefused\x12:\n" +
+	"\vretry_after\x18\v \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"retryAfterB\b\n" +
 	"\x06detail\"\x8b\x02\n" +
 	"\x04Held\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
@@ -5074,105 +5085,106 @@ var file_dlm_v1_dlm_proto_depIdxs = []int32{
 	25,  // 34: dlm.v1.Error.permits_mismatch:type_name -> dlm.v1.PermitsMismatch
 	26,  // 35: dlm.v1.Error.deadlock:type_name -> dlm.v1.Deadlock
 	20,  // 36: dlm.v1.Error.removed:type_name -> dlm.v1.Holder
-	65,  // 37: dlm.v1.Held.remaining:type_name -> google.protobuf.Duration
-	65,  // 38: dlm.v1.Held.resume_within:type_name -> google.protobuf.Duration
-	64,  // 39: dlm.v1.Deadlock.cycle:type_name -> dlm.v1.Deadlock.Wait
-	65,  // 40: dlm.v1.NodeTime.uptime:type_name -> google.protobuf.Duration
-	30,  // 41: dlm.v1.InfoResponse.properties:type_name -> dlm.v1.Properties
-	27,  // 42: dlm.v1.InfoResponse.now:type_name -> dlm.v1.NodeTime
-	65,  // 43: dlm.v1.Properties.min_ttl:type_name -> google.protobuf.Duration
-	65,  // 44: dlm.v1.Properties.liveness_window:type_name -> google.protobuf.Duration
-	65,  // 45: dlm.v1.Properties.poll_interval:type_name -> google.protobuf.Duration
-	33,  // 46: dlm.v1.BatchRequest.steps:type_name -> dlm.v1.Step
-	27,  // 47: dlm.v1.BatchRequest.deadline:type_name -> dlm.v1.NodeTime
-	65,  // 48: dlm.v1.BatchRequest.liveness_window:type_name -> google.protobuf.Duration
-	27,  // 49: dlm.v1.BatchRequest.other_deadlines:type_name -> dlm.v1.NodeTime
-	34,  // 50: dlm.v1.BatchResponse.results:type_name -> dlm.v1.StepResult
-	27,  // 51: dlm.v1.BatchResponse.now:type_name -> dlm.v1.NodeTime
-	35,  // 52: dlm.v1.Step.acquire:type_name -> dlm.v1.Claim
-	36,  // 53: dlm.v1.Step.acquire_all:type_name -> dlm.v1.Claims
-	37,  // 54: dlm.v1.Step.extend:type_name -> dlm.v1.Lease
-	37,  // 55: dlm.v1.Step.release:type_name -> dlm.v1.Lease
-	37,  // 56: dlm.v1.Step.downgrade:type_name -> dlm.v1.Lease
-	37,  // 57: dlm.v1.StepResult.leases:type_name -> dlm.v1.Lease
-	22,  // 58: dlm.v1.StepResult.error:type_name -> dlm.v1.Error
-	65,  // 59: dlm.v1.Claim.ttl:type_name -> google.protobuf.Duration
-	0,   // 60: dlm.v1.Claim.mode:type_name -> dlm.v1.Mode
-	35,  // 61: dlm.v1.Claims.claims:type_name -> dlm.v1.Claim
-	65,  // 62: dlm.v1.Lease.ttl:type_name -> google.protobuf.Duration
-	0,   // 63: dlm.v1.Lease.mode:type_name -> dlm.v1.Mode
-	65,  // 64: dlm.v1.Lease.age:type_name -> google.protobuf.Duration
-	40,  // 65: dlm.v1.ListenResponse.events:type_name -> dlm.v1.Event
-	2,   // 66: dlm.v1.Event.kind:type_name -> dlm.v1.Event.Kind
-	37,  // 67: dlm.v1.Event.lease:type_name -> dlm.v1.Lease
-	22,  // 68: dlm.v1.Event.error:type_name -> dlm.v1.Error
-	43,  // 69: dlm.v1.CheckResponse.findings:type_name -> dlm.v1.Finding
-	46,  // 70: dlm.v1.StatusResponse.members:type_name -> dlm.v1.Member
-	65,  // 71: dlm.v1.StatusResponse.grants_paused:type_name -> google.protobuf.Duration
-	46,  // 72: dlm.v1.AddMemberResponse.member:type_name -> dlm.v1.Member
-	65,  // 73: dlm.v1.RestoreRequest.grant_delay:type_name -> google.protobuf.Duration
-	56,  // 74: dlm.v1.RestoreRequest.source:type_name -> dlm.v1.BackupSource
-	65,  // 75: dlm.v1.RestoreRequest.shorten_pause_to:type_name -> google.protobuf.Duration
-	65,  // 76: dlm.v1.BackupSource.longest_lease:type_name -> google.protobuf.Duration
-	66,  // 77: dlm.v1.BackupSource.taken:type_name -> google.protobuf.Timestamp
-	65,  // 78: dlm.v1.RestoreResponse.grant_delay:type_name -> google.protobuf.Duration
-	65,  // 79: dlm.v1.RestoreResponse.grants_paused:type_name -> google.protobuf.Duration
-	65,  // 80: dlm.v1.RestoreResponse.paused_before:type_name -> google.protobuf.Duration
-	66,  // 81: dlm.v1.QueryRequest.since:type_name -> google.protobuf.Timestamp
-	66,  // 82: dlm.v1.QueryRequest.until:type_name -> google.protobuf.Timestamp
-	60,  // 83: dlm.v1.QueryResponse.holds:type_name -> dlm.v1.Hold
-	61,  // 84: dlm.v1.QueryResponse.gaps:type_name -> dlm.v1.Gap
-	0,   // 85: dlm.v1.Hold.mode:type_name -> dlm.v1.Mode
-	65,  // 86: dlm.v1.Hold.ttl:type_name -> google.protobuf.Duration
-	65,  // 87: dlm.v1.Hold.waited:type_name -> google.protobuf.Duration
-	66,  // 88: dlm.v1.Hold.start:type_name -> google.protobuf.Timestamp
-	66,  // 89: dlm.v1.Hold.end:type_name -> google.protobuf.Timestamp
-	66,  // 90: dlm.v1.Hold.expires:type_name -> google.protobuf.Timestamp
-	66,  // 91: dlm.v1.Gap.from:type_name -> google.protobuf.Timestamp
-	66,  // 92: dlm.v1.Gap.to:type_name -> google.protobuf.Timestamp
-	3,   // 93: dlm.v1.LockService.TryLock:input_type -> dlm.v1.TryLockRequest
-	5,   // 94: dlm.v1.LockService.Acquire:input_type -> dlm.v1.AcquireRequest
-	7,   // 95: dlm.v1.LockService.Extend:input_type -> dlm.v1.ExtendRequest
-	11,  // 96: dlm.v1.LockService.Release:input_type -> dlm.v1.ReleaseRequest
-	13,  // 97: dlm.v1.LockService.Get:input_type -> dlm.v1.GetRequest
-	15,  // 98: dlm.v1.LockService.List:input_type -> dlm.v1.ListRequest
-	17,  // 99: dlm.v1.LockService.ForceRelease:input_type -> dlm.v1.ForceReleaseRequest
-	28,  // 100: dlm.v1.DriverService.Info:input_type -> dlm.v1.InfoRequest
-	31,  // 101: dlm.v1.DriverService.Batch:input_type -> dlm.v1.BatchRequest
-	38,  // 102: dlm.v1.DriverService.Listen:input_type -> dlm.v1.ListenRequest
-	41,  // 103: dlm.v1.DriverService.Check:input_type -> dlm.v1.CheckRequest
-	44,  // 104: dlm.v1.ClusterService.Status:input_type -> dlm.v1.StatusRequest
-	47,  // 105: dlm.v1.ClusterService.AddMember:input_type -> dlm.v1.AddMemberRequest
-	49,  // 106: dlm.v1.ClusterService.RemoveMember:input_type -> dlm.v1.RemoveMemberRequest
-	51,  // 107: dlm.v1.ClusterService.TransferLeadership:input_type -> dlm.v1.TransferLeadershipRequest
-	53,  // 108: dlm.v1.ClusterService.Snapshot:input_type -> dlm.v1.SnapshotRequest
-	55,  // 109: dlm.v1.ClusterService.Restore:input_type -> dlm.v1.RestoreRequest
-	58,  // 110: dlm.v1.HistoryService.Query:input_type -> dlm.v1.QueryRequest
-	62,  // 111: dlm.v1.HistoryService.Report:input_type -> dlm.v1.ReportRequest
-	4,   // 112: dlm.v1.LockService.TryLock:output_type -> dlm.v1.TryLockResponse
-	6,   // 113: dlm.v1.LockService.Acquire:output_type -> dlm.v1.AcquireResponse
-	9,   // 114: dlm.v1.LockService.Extend:output_type -> dlm.v1.ExtendResponse
-	12,  // 115: dlm.v1.LockService.Release:output_type -> dlm.v1.ReleaseResponse
-	14,  // 116: dlm.v1.LockService.Get:output_type -> dlm.v1.GetResponse
-	16,  // 117: dlm.v1.LockService.List:output_type -> dlm.v1.ListResponse
-	18,  // 118: dlm.v1.LockService.ForceRelease:output_type -> dlm.v1.ForceReleaseResponse
-	29,  // 119: dlm.v1.DriverService.Info:output_type -> dlm.v1.InfoResponse
-	32,  // 120: dlm.v1.DriverService.Batch:output_type -> dlm.v1.BatchResponse
-	39,  // 121: dlm.v1.DriverService.Listen:output_type -> dlm.v1.ListenResponse
-	42,  // 122: dlm.v1.DriverService.Check:output_type -> dlm.v1.CheckResponse
-	45,  // 123: dlm.v1.ClusterService.Status:output_type -> dlm.v1.StatusResponse
-	48,  // 124: dlm.v1.ClusterService.AddMember:output_type -> dlm.v1.AddMemberResponse
-	50,  // 125: dlm.v1.ClusterService.RemoveMember:output_type -> dlm.v1.RemoveMemberResponse
-	52,  // 126: dlm.v1.ClusterService.TransferLeadership:output_type -> dlm.v1.TransferLeadershipResponse
-	54,  // 127: dlm.v1.ClusterService.Snapshot:output_type -> dlm.v1.SnapshotResponse
-	57,  // 128: dlm.v1.ClusterService.Restore:output_type -> dlm.v1.RestoreResponse
-	59,  // 129: dlm.v1.HistoryService.Query:output_type -> dlm.v1.QueryResponse
-	63,  // 130: dlm.v1.HistoryService.Report:output_type -> dlm.v1.ReportResponse
-	112, // [112:131] is the sub-list for method output_type
-	93,  // [93:112] is the sub-list for method input_type
-	93,  // [93:93] is the sub-list for extension type_name
-	93,  // [93:93] is the sub-list for extension extendee
-	0,   // [0:93] is the sub-list for field type_name
+	65,  // 37: dlm.v1.Error.retry_after:type_name -> google.protobuf.Duration
+	65,  // 38: dlm.v1.Held.remaining:type_name -> google.protobuf.Duration
+	65,  // 39: dlm.v1.Held.resume_within:type_name -> google.protobuf.Duration
+	64,  // 40: dlm.v1.Deadlock.cycle:type_name -> dlm.v1.Deadlock.Wait
+	65,  // 41: dlm.v1.NodeTime.uptime:type_name -> google.protobuf.Duration
+	30,  // 42: dlm.v1.InfoResponse.properties:type_name -> dlm.v1.Properties
+	27,  // 43: dlm.v1.InfoResponse.now:type_name -> dlm.v1.NodeTime
+	65,  // 44: dlm.v1.Properties.min_ttl:type_name -> google.protobuf.Duration
+	65,  // 45: dlm.v1.Properties.liveness_window:type_name -> google.protobuf.Duration
+	65,  // 46: dlm.v1.Properties.poll_interval:type_name -> google.protobuf.Duration
+	33,  // 47: dlm.v1.BatchRequest.steps:type_name -> dlm.v1.Step
+	27,  // 48: dlm.v1.BatchRequest.deadline:type_name -> dlm.v1.NodeTime
+	65,  // 49: dlm.v1.BatchRequest.liveness_window:type_name -> google.protobuf.Duration
+	27,  // 50: dlm.v1.BatchRequest.other_deadlines:type_name -> dlm.v1.NodeTime
+	34,  // 51: dlm.v1.BatchResponse.results:type_name -> dlm.v1.StepResult
+	27,  // 52: dlm.v1.BatchResponse.now:type_name -> dlm.v1.NodeTime
+	35,  // 53: dlm.v1.Step.acquire:type_name -> dlm.v1.Claim
+	36,  // 54: dlm.v1.Step.acquire_all:type_name -> dlm.v1.Claims
+	37,  // 55: dlm.v1.Step.extend:type_name -> dlm.v1.Lease
+	37,  // 56: dlm.v1.Step.release:type_name -> dlm.v1.Lease
+	37,  // 57: dlm.v1.Step.downgrade:type_name -> dlm.v1.Lease
+	37,  // 58: dlm.v1.StepResult.leases:type_name -> dlm.v1.Lease
+	22,  // 59: dlm.v1.StepResult.error:type_name -> dlm.v1.Error
+	65,  // 60: dlm.v1.Claim.ttl:type_name -> google.protobuf.Duration
+	0,   // 61: dlm.v1.Claim.mode:type_name -> dlm.v1.Mode
+	35,  // 62: dlm.v1.Claims.claims:type_name -> dlm.v1.Claim
+	65,  // 63: dlm.v1.Lease.ttl:type_name -> google.protobuf.Duration
+	0,   // 64: dlm.v1.Lease.mode:type_name -> dlm.v1.Mode
+	65,  // 65: dlm.v1.Lease.age:type_name -> google.protobuf.Duration
+	40,  // 66: dlm.v1.ListenResponse.events:type_name -> dlm.v1.Event
+	2,   // 67: dlm.v1.Event.kind:type_name -> dlm.v1.Event.Kind
+	37,  // 68: dlm.v1.Event.lease:type_name -> dlm.v1.Lease
+	22,  // 69: dlm.v1.Event.error:type_name -> dlm.v1.Error
+	43,  // 70: dlm.v1.CheckResponse.findings:type_name -> dlm.v1.Finding
+	46,  // 71: dlm.v1.StatusResponse.members:type_name -> dlm.v1.Member
+	65,  // 72: dlm.v1.StatusResponse.grants_paused:type_name -> google.protobuf.Duration
+	46,  // 73: dlm.v1.AddMemberResponse.member:type_name -> dlm.v1.Member
+	65,  // 74: dlm.v1.RestoreRequest.grant_delay:type_name -> google.protobuf.Duration
+	56,  // 75: dlm.v1.RestoreRequest.source:type_name -> dlm.v1.BackupSource
+	65,  // 76: dlm.v1.RestoreRequest.shorten_pause_to:type_name -> google.protobuf.Duration
+	65,  // 77: dlm.v1.BackupSource.longest_lease:type_name -> google.protobuf.Duration
+	66,  // 78: dlm.v1.BackupSource.taken:type_name -> google.protobuf.Timestamp
+	65,  // 79: dlm.v1.RestoreResponse.grant_delay:type_name -> google.protobuf.Duration
+	65,  // 80: dlm.v1.RestoreResponse.grants_paused:type_name -> google.protobuf.Duration
+	65,  // 81: dlm.v1.RestoreResponse.paused_before:type_name -> google.protobuf.Duration
+	66,  // 82: dlm.v1.QueryRequest.since:type_name -> google.protobuf.Timestamp
+	66,  // 83: dlm.v1.QueryRequest.until:type_name -> google.protobuf.Timestamp
+	60,  // 84: dlm.v1.QueryResponse.holds:type_name -> dlm.v1.Hold
+	61,  // 85: dlm.v1.QueryResponse.gaps:type_name -> dlm.v1.Gap
+	0,   // 86: dlm.v1.Hold.mode:type_name -> dlm.v1.Mode
+	65,  // 87: dlm.v1.Hold.ttl:type_name -> google.protobuf.Duration
+	65,  // 88: dlm.v1.Hold.waited:type_name -> google.protobuf.Duration
+	66,  // 89: dlm.v1.Hold.start:type_name -> google.protobuf.Timestamp
+	66,  // 90: dlm.v1.Hold.end:type_name -> google.protobuf.Timestamp
+	66,  // 91: dlm.v1.Hold.expires:type_name -> google.protobuf.Timestamp
+	66,  // 92: dlm.v1.Gap.from:type_name -> google.protobuf.Timestamp
+	66,  // 93: dlm.v1.Gap.to:type_name -> google.protobuf.Timestamp
+	3,   // 94: dlm.v1.LockService.TryLock:input_type -> dlm.v1.TryLockRequest
+	5,   // 95: dlm.v1.LockService.Acquire:input_type -> dlm.v1.AcquireRequest
+	7,   // 96: dlm.v1.LockService.Extend:input_type -> dlm.v1.ExtendRequest
+	11,  // 97: dlm.v1.LockService.Release:input_type -> dlm.v1.ReleaseRequest
+	13,  // 98: dlm.v1.LockService.Get:input_type -> dlm.v1.GetRequest
+	15,  // 99: dlm.v1.LockService.List:input_type -> dlm.v1.ListRequest
+	17,  // 100: dlm.v1.LockService.ForceRelease:input_type -> dlm.v1.ForceReleaseRequest
+	28,  // 101: dlm.v1.DriverService.Info:input_type -> dlm.v1.InfoRequest
+	31,  // 102: dlm.v1.DriverService.Batch:input_type -> dlm.v1.BatchRequest
+	38,  // 103: dlm.v1.DriverService.Listen:input_type -> dlm.v1.ListenRequest
+	41,  // 104: dlm.v1.DriverService.Check:input_type -> dlm.v1.CheckRequest
+	44,  // 105: dlm.v1.ClusterService.Status:input_type -> dlm.v1.StatusRequest
+	47,  // 106: dlm.v1.ClusterService.AddMember:input_type -> dlm.v1.AddMemberRequest
+	49,  // 107: dlm.v1.ClusterService.RemoveMember:input_type -> dlm.v1.RemoveMemberRequest
+	51,  // 108: dlm.v1.ClusterService.TransferLeadership:input_type -> dlm.v1.TransferLeadershipRequest
+	53,  // 109: dlm.v1.ClusterService.Snapshot:input_type -> dlm.v1.SnapshotRequest
+	55,  // 110: dlm.v1.ClusterService.Restore:input_type -> dlm.v1.RestoreRequest
+	58,  // 111: dlm.v1.HistoryService.Query:input_type -> dlm.v1.QueryRequest
+	62,  // 112: dlm.v1.HistoryService.Report:input_type -> dlm.v1.ReportRequest
+	4,   // 113: dlm.v1.LockService.TryLock:output_type -> dlm.v1.TryLockResponse
+	6,   // 114: dlm.v1.LockService.Acquire:output_type -> dlm.v1.AcquireResponse
+	9,   // 115: dlm.v1.LockService.Extend:output_type -> dlm.v1.ExtendResponse
+	12,  // 116: dlm.v1.LockService.Release:output_type -> dlm.v1.ReleaseResponse
+	14,  // 117: dlm.v1.LockService.Get:output_type -> dlm.v1.GetResponse
+	16,  // 118: dlm.v1.LockService.List:output_type -> dlm.v1.ListResponse
+	18,  // 119: dlm.v1.LockService.ForceRelease:output_type -> dlm.v1.ForceReleaseResponse
+	29,  // 120: dlm.v1.DriverService.Info:output_type -> dlm.v1.InfoResponse
+	32,  // 121: dlm.v1.DriverService.Batch:output_type -> dlm.v1.BatchResponse
+	39,  // 122: dlm.v1.DriverService.Listen:output_type -> dlm.v1.ListenResponse
+	42,  // 123: dlm.v1.DriverService.Check:output_type -> dlm.v1.CheckResponse
+	45,  // 124: dlm.v1.ClusterService.Status:output_type -> dlm.v1.StatusResponse
+	48,  // 125: dlm.v1.ClusterService.AddMember:output_type -> dlm.v1.AddMemberResponse
+	50,  // 126: dlm.v1.ClusterService.RemoveMember:output_type -> dlm.v1.RemoveMemberResponse
+	52,  // 127: dlm.v1.ClusterService.TransferLeadership:output_type -> dlm.v1.TransferLeadershipResponse
+	54,  // 128: dlm.v1.ClusterService.Snapshot:output_type -> dlm.v1.SnapshotResponse
+	57,  // 129: dlm.v1.ClusterService.Restore:output_type -> dlm.v1.RestoreResponse
+	59,  // 130: dlm.v1.HistoryService.Query:output_type -> dlm.v1.QueryResponse
+	63,  // 131: dlm.v1.HistoryService.Report:output_type -> dlm.v1.ReportResponse
+	113, // [113:132] is the sub-list for method output_type
+	94,  // [94:113] is the sub-list for method input_type
+	94,  // [94:94] is the sub-list for extension type_name
+	94,  // [94:94] is the sub-list for extension extendee
+	0,   // [0:94] is the sub-list for field type_name
 }
 
 func init() { file_dlm_v1_dlm_proto_init() }

@@ -51,8 +51,11 @@ func (a *acquisition) run(ctx context.Context) (driver.Lease, error) {
 	return driver.Lease{}, err
 }
 
-// attempt ignores cancellation, so that a withdrawal cannot overtake it.
+// attempt ignores cancellation once it has started, so that a withdrawal cannot overtake it.
 func (a *acquisition) attempt(ctx context.Context) (driver.Lease, error) {
+	if ctx.Err() != nil {
+		return driver.Lease{}, apiconv.NotApplied(context.Cause(ctx))
+	}
 	ctx, cancel := detach(ctx)
 	defer cancel()
 	a.attempted = time.Now()
@@ -85,6 +88,9 @@ func (a *acquisition) wait(ctx context.Context) (driver.Lease, error) {
 func probeCaller(conn net.Conn, window time.Duration) {
 	if secured, ok := conn.(*tls.Conn); ok {
 		conn = secured.NetConn()
+	}
+	if gated, ok := conn.(*gatedConn); ok {
+		conn = gated.Conn
 	}
 	if tcp, ok := conn.(*net.TCPConn); ok {
 		window = min(window, time.Minute)

@@ -19,9 +19,10 @@ import (
 
 // Per-client limits on work in progress.
 const (
-	maxRequests   = 1024 // of each kind, except streams and waiting calls
-	maxSteps      = 2048 // acquisitions beyond it wait, and so do releases
-	maxStoreReads = 32   // further reads wait
+	maxRequests    = 1024 // of each kind, except streams and waiting calls
+	maxSteps       = 2048 // acquisitions beyond it wait, and so do releases
+	maxLookups     = 32   // reads of one key; further ones wait
+	maxClientScans = 2    // listings and history queries; further ones wait
 	// maxSingleCalls bounds the LockService calls that are at the store. The others
 	// wait without using the CPU, so a flood does not delay other callers.
 	maxSingleCalls = 128
@@ -45,9 +46,10 @@ type budget struct {
 	snapshots *pool
 	other     *pool
 
-	acquisitions, releases, storeReads *semaphore.Weighted
-	singleTries, singleHolds           *semaphore.Weighted // TryLock; Extend and Release
-	queries, reports                   *semaphore.Weighted // of the history
+	acquisitions, releases   *semaphore.Weighted
+	lookups, scans           *semaphore.Weighted
+	singleTries, singleHolds *semaphore.Weighted // TryLock; Extend and Release
+	queries, reports         *semaphore.Weighted // of the history
 }
 
 func newBudget() *budget {
@@ -55,7 +57,7 @@ func newBudget() *budget {
 		holding: newPool(0), acquiring: newPool(stallGrace), reads: newPool(stallGrace), pages: newPool(stallGrace),
 		waits: newPool(stallGrace), streams: newPool(stallGrace), snapshots: newPool(5 * stallGrace), other: newPool(stallGrace),
 		acquisitions: semaphore.NewWeighted(maxSteps), releases: semaphore.NewWeighted(maxSteps),
-		storeReads:  semaphore.NewWeighted(maxStoreReads),
+		lookups: semaphore.NewWeighted(maxLookups), scans: semaphore.NewWeighted(maxClientScans),
 		singleTries: semaphore.NewWeighted(maxSingleCalls), singleHolds: semaphore.NewWeighted(maxSingleCalls),
 		queries: semaphore.NewWeighted(1), reports: semaphore.NewWeighted(maxSingleCalls),
 	}
@@ -101,19 +103,20 @@ func (b *budgets) of(c *access.Client) *budget {
 
 // readWithinBudget runs a read whose size is not known beforehand. It drops a
 // result that does not fit the client's pool, waits for room, and reads again.
-func readWithinBudget(ctx context.Context, read func() ([]driver.KeyInfo, error)) ([]driver.KeyInfo, error) {
+func readWithinBudget(ctx context.Context, admit func(context.Context) error, read func() ([]driver.KeyInfo, error)) ([]driver.KeyInfo, error) {
 	e := exchangeOf(ctx)
 	for {
-		if err := e.budget.storeReads.Acquire(ctx, 1); err != nil {
-			return nil, errNoRoom
+		if err := admit(ctx); err != nil {
+			return nil, err
 		}
 		infos, err := read()
-		e.budget.storeReads.Release(1)
 		size := responseCost(infos)
 		if err != nil || e.tryReserve(size) {
 			return infos, err
 		}
-		if e.shrink(); e.reserve(ctx, size+size/8) != nil { // the result may grow meanwhile
+		e.endTurn()
+		e.shrink()
+		if e.reserve(ctx, size+size/8) != nil { // the result may grow meanwhile
 			return nil, errNoRoom
 		}
 	}

@@ -10,7 +10,8 @@ import (
 	"github.com/go-dlm/dlm/internal/apiconv"
 )
 
-var errExpired = apiconv.Refusef(apiconv.ErrUnavailable, "the request expired before the node could start it")
+// errExpired is no ErrUnavailable, because clients would answer that with new connections.
+var errExpired = apiconv.Busy("the request expired before it could start", minRetryAfter)
 
 // nodeClock lets clients set deadlines on this process's monotonic clock. A node
 // that was frozen must not run what its clients have since sent elsewhere.

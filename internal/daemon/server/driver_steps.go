@@ -99,7 +99,7 @@ func (s driverService) groupSteps(
 	acquiring := take(acquisitions, budget.acquisitions, func(step *dlmv1.Step) bool {
 		claim := step.GetAcquire()
 		return claim != nil && claim.ResizeFrom == 0 && s.checkWindow(claim, req.LivenessWindow.AsDuration()) == nil &&
-			group.addAcquire(apiconv.DecodeRequest(claim))
+			group.addAcquire(ctx, apiconv.DecodeRequest(claim))
 	})
 	return func() {
 		defer budget.releases.Release(releasing)

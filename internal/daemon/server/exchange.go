@@ -8,6 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/go-dlm/dlm/internal/apiconv"
 )
 
@@ -25,24 +27,31 @@ type (
 	exchangeKey struct{}
 )
 
+// accepted is a connection and when it was accepted.
+type accepted struct {
+	conn   net.Conn
+	opened time.Time
+}
+
 // withConn is the server's ConnContext.
 func withConn(ctx context.Context, c net.Conn) context.Context {
-	return context.WithValue(ctx, connKey{}, c)
+	return context.WithValue(ctx, connKey{}, accepted{c, time.Now()})
 }
 
 // exchange accounts for the body and the response of one request in its slot.
 type exchange struct {
 	http.ResponseWriter
 	slot
-	budget *budget     // of its client, if it has one
-	conn   net.Conn    // or nil
-	closer *time.Timer // set by abort
-	stream bool        // each write has a deadline of its own
+	budget   *budget               // of its client, if it has one
+	accepted                       // its conn can be nil
+	turn     []*semaphore.Weighted // see take
+	closer   *time.Timer           // set by abort
+	stream   bool                  // each write has a deadline of its own
 }
 
 func newExchange(w http.ResponseWriter, r *http.Request) *exchange {
 	e := &exchange{ResponseWriter: w}
-	e.conn, _ = r.Context().Value(connKey{}).(net.Conn)
+	e.accepted, _ = r.Context().Value(connKey{}).(accepted)
 	e.abort = e.interrupt
 	return e
 }
@@ -53,6 +62,7 @@ func exchangeOf(ctx context.Context) *exchange { return ctx.Value(exchangeKey{})
 // serve runs the handler of a request that has entered a pool.
 func (e *exchange) serve(ctx context.Context, next http.Handler, r *http.Request) {
 	defer func() {
+		e.endTurn()
 		if e.leave(); e.closer != nil {
 			e.closer.Stop()
 		}
@@ -60,6 +70,23 @@ func (e *exchange) serve(ctx context.Context, next http.Handler, r *http.Request
 	r = r.WithContext(context.WithValue(ctx, exchangeKey{}, e))
 	r.Body = &exchangeBody{ReadCloser: r.Body, slot: &e.slot}
 	next.ServeHTTP(e, r)
+}
+
+// take reports whether it got a slot before ctx ended. The slot is held until endTurn,
+// at the latest until the response is written: a caller that does not read must not keep it.
+func (e *exchange) take(ctx context.Context, slots *semaphore.Weighted) bool {
+	if slots.Acquire(ctx, 1) != nil {
+		return false
+	}
+	e.turn = append(e.turn, slots)
+	return true
+}
+
+func (e *exchange) endTurn() {
+	for _, slots := range e.turn {
+		slots.Release(1)
+	}
+	e.turn = nil
 }
 
 // interrupt ends a read or a write. HTTP/2 cannot reset a stream while the
@@ -75,6 +102,7 @@ func (e *exchange) interrupt() {
 func (e *exchange) Unwrap() http.ResponseWriter { return e.ResponseWriter }
 
 func (e *exchange) Write(p []byte) (written int, err error) {
+	e.endTurn()
 	if !e.grow(len(p)) {
 		panic(http.ErrAbortHandler) // an error would leave a truncated response with status 200
 	}

@@ -27,7 +27,8 @@ func (s *Server) guard(next http.Handler) http.Handler {
 		p, limit, sentinel, what := e.budget.poolFor(r), maxRequests, apiconv.ErrRateLimited, "requests in progress"
 		switch r.URL.Path {
 		case dlmv1connect.LockServiceAcquireProcedure:
-			limit, sentinel, what = client.MaxWaiters, apiconv.ErrQuotaExceeded, "waiters (max-waiters)"
+			// The ledger enforces max-waiters. Calls beyond it may still find their key free.
+			limit, sentinel, what = client.MaxWaiters+maxRequests, apiconv.ErrQuotaExceeded, "calls that may wait (max-waiters)"
 			prepareLongCall(w, r)
 		case dlmv1connect.DriverServiceListenProcedure:
 			limit, sentinel, what, e.stream = client.MaxStreams, apiconv.ErrQuotaExceeded, "streams (max-streams)", true

@@ -75,6 +75,9 @@ func (s historyService) Query(ctx context.Context, req *dlmv1.QueryRequest) (_ *
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	e := exchangeOf(ctx)
+	if err := s.store.shedder.admitScan(ctx); err != nil {
+		return nil, err
+	}
 	if e.reserve(ctx, cmp.Or(q.Limit, history.DefaultLimit)*holdCost) != nil || e.budget.queries.Acquire(ctx, 1) != nil {
 		return nil, errNoRoom
 	}

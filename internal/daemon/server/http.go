@@ -31,7 +31,7 @@ func (s *Server) newHTTPServer() *http.Server {
 		// Connect would read an oversized body to its end.
 		Handler:   takeTurns(http.MaxBytesHandler(underAnyPath(s.mux), 2*apiconv.MaxMessageBytes)),
 		Protocols: &protocols,
-		TLSConfig: s.cfg.TLS,
+		TLSConfig: s.gate.wrapConfig(s.cfg.TLS),
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: maxStreamsPerConnection, MaxReadFrameSize: 64 << 10,
 			SendPingTimeout: pingInterval, PingTimeout: pingInterval, WriteByteTimeout: writeTimeout,
@@ -42,7 +42,7 @@ func (s *Server) newHTTPServer() *http.Server {
 		IdleTimeout:    idleTimeout,
 		ConnState:      s.trackConnection,
 		ConnContext:    withConn,
-		ErrorLog:       slog.NewLogLogger(s.cfg.Logger.Handler(), slog.LevelWarn),
+		ErrorLog:       slog.NewLogLogger(withoutGateErrors{s.cfg.Logger.Handler()}, slog.LevelWarn),
 	}
 }
 
@@ -75,7 +75,7 @@ func (s *Server) trackConnection(c net.Conn, state http.ConnState) {
 func (s *Server) Serve(l net.Listener) error {
 	var err error
 	if s.cfg.TLS != nil {
-		err = s.http.ServeTLS(l, "", "")
+		err = s.http.ServeTLS(gatedListener{l}, "", "")
 	} else {
 		err = s.http.Serve(l)
 	}

@@ -2,6 +2,7 @@ package server
 
 import (
 	"container/heap"
+	"errors"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -12,19 +13,23 @@ import (
 	"github.com/go-dlm/dlm/internal/policy"
 )
 
+// errCannotWait marks the refusal of a request only because it asks for a ticket.
+var errCannotWait = errors.New("no room for a waiter")
+
 // claimID identifies a grant or a ticket. The owner is bound to its client.
 type claimID struct{ key, owner string }
 
 // claim is a grant or a ticket that the store may have.
 type claim struct {
-	id      claimID
-	account *account
-	manager string // the subscription for its events
-	waiting bool
-	expires time.Time
-	pending int    // requests in progress; the claim is in the heap if there are none
-	settled uint64 // the ledger's sequence number when the last request ended
-	index   int    // in the heap
+	id       claimID
+	account  *account
+	manager  string // the subscription for its events
+	waiting  bool
+	starting bool // its first request is in progress
+	expires  time.Time
+	pending  int    // requests in progress; the claim is in the heap if there are none
+	settled  uint64 // the ledger's sequence number when the last request ended
+	index    int    // in the heap
 }
 
 // usage counts claims. Each waiter also counts as a lock.
@@ -48,6 +53,7 @@ type ledger struct {
 	byExpiry claimHeap
 	clients  map[string]*account
 	total    usage
+	starting int // claims whose first request is in progress
 }
 
 func newLedger(limits Limits) *ledger {
@@ -55,18 +61,22 @@ func newLedger(limits Limits) *ledger {
 }
 
 // reserve admits an acquisition, which must then be settled. Repeating a known
-// one is free, so a client at its limits keeps its places in the queues.
-func (l *ledger) reserve(client *access.Client, id claimID, manager string, enqueue bool) (*claim, error) {
+// one is free, so a client at its limits keeps its places in the queues. A new one
+// must pass admit, which gets the number of other new ones in progress.
+func (l *ledger) reserve(client *access.Client, id claimID, manager string, enqueue bool, admit func(starting int) error) (*claim, error) {
 	l.lockExpired()
 	defer l.mu.Unlock()
 	known := l.claims[id]
 	if enqueue && (known == nil || !known.waiting) {
 		if err := checkQuota(client, "waiters", l.accountOf(client).waiters, client.MaxWaiters, l.total.waiters, l.limits.MaxWaiters); err != nil {
-			return nil, err
+			return nil, apiconv.Tag(err, errCannotWait)
 		}
 	}
 	if known == nil {
 		if err := checkQuota(client, "locks", l.accountOf(client).locks, client.MaxLocks, l.total.locks, l.limits.MaxLocks); err != nil {
+			return nil, err
+		}
+		if err := admit(l.starting); err != nil {
 			return nil, err
 		}
 		if err := client.Charge(); err != nil {
@@ -74,6 +84,10 @@ func (l *ledger) reserve(client *access.Client, id claimID, manager string, enqu
 		}
 	}
 	c := l.pin(client, id)
+	if known == nil {
+		c.starting = true
+		l.starting++
+	}
 	if enqueue || known == nil {
 		c.manager = manager
 		l.setWaiting(c, enqueue)
@@ -95,6 +109,10 @@ func checkQuota(client *access.Client, what string, used, quota, totalUsed, tota
 func (l *ledger) settle(c *claim, granted bool, lifetime time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if c.starting {
+		c.starting = false
+		l.starting--
+	}
 	l.unpin(c, granted, lifetime)
 }
 

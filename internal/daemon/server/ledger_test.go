@@ -15,7 +15,7 @@ func newTestLedger(t *testing.T) (l *ledger, reserve func(claimID) *claim) {
 	client, _ := auth.Authenticate(nil)
 	l = newLedger(DefaultLimits())
 	return l, func(id claimID) *claim {
-		c, err := l.reserve(client, id, "m", true)
+		c, err := l.reserve(client, id, "m", true, func(int) error { return nil })
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -52,6 +52,25 @@ func TestQuotas(t *testing.T) {
 	f.post("TryLock", `{"key":"free","ttl":"1s"}`, as("a")...).want(t, 200)
 }
 
+func TestFreeKeyIsGrantedAtMaxWaiters(t *testing.T) {
+	total := server.DefaultLimits()
+	total.MaxWaiters = 1
+	for name, f := range map[string]*fixture{
+		"(max-waiters)":       start(t, server.Config{}, client("a", "max-waiters: 1")),
+		"(total-max-waiters)": start(t, server.Config{Limits: total}, client("a")),
+	} {
+		a := f.connect("a")
+		f.grant(a, request("k", "1"))
+		f.enqueue(t.Context(), as("a")...)
+		f.grant(a, request("free", "2"))
+		f.post("Acquire", `{"key":"no id","ttl":"30s"}`, as("a")...).want(t, 200)
+		f.post("Acquire", `{"key":"with id","ttl":"30s","requestId":"0123456789abcdef"}`, as("a")...).want(t, 200)
+		f.refuse(a, request("k", "3"), remotelock.ErrQuotaExceeded, name)
+		f.post("Acquire", lockK, as("a")...).want(t, 429, name)
+		daemontest.AwaitWaiters(t, a, "k", 1)
+	}
+}
+
 func TestConnectionLimit(t *testing.T) {
 	limits := server.DefaultLimits()
 	limits.MaxConnections = 1

@@ -115,9 +115,14 @@ func (s lockService) Extend(ctx context.Context, req *dlmv1.ExtendRequest) (*dlm
 	})}, nil
 }
 
-// extend returns a result for each lock.
+// extend returns a result for each lock. It waits for the store as long as the result can
+// be of use to the caller.
 func (s lockService) extend(ctx context.Context, locks ...*dlmv1.Renewal) []driver.Renewal {
-	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	timeout := storeTimeout
+	for _, l := range locks {
+		timeout = max(timeout, l.Ttl.AsDuration())
+	}
+	ctx, cancel := context.WithTimeout(ctx, min(timeout, maxBatchTime))
 	defer cancel()
 	holds := exchangeOf(ctx).budget.singleHolds
 	if holds.Acquire(ctx, 1) != nil {
@@ -197,7 +202,7 @@ func (s lockService) ForceRelease(ctx context.Context, req *dlmv1.ForceReleaseRe
 func (s lockService) forceRelease(ctx context.Context, req *dlmv1.ForceReleaseRequest, label string) (*dlmv1.ForceReleaseResponse, error) {
 	timeout := clock.timeout(req, storeTimeout)
 	if ctx.Err() != nil || timeout <= 0 {
-		return nil, errExpired
+		return nil, apiconv.Refusef(apiconv.ErrUnavailable, "the request expired before the node could start it")
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout) // the audit log needs the outcome
 	defer cancel()
@@ -230,5 +235,5 @@ func (s *Server) describeCaller(ctx context.Context, label string) string {
 
 // detach returns the context for a store call that finishes even if the caller leaves.
 func detach(ctx context.Context) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(context.WithoutCancel(ctx), storeTimeout)
+	return context.WithTimeout(context.WithoutCancel(ctx), writeStepTimeout)
 }

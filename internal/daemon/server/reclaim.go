@@ -21,16 +21,24 @@ const (
 // nodes, so a client at its quota first has some of its locks verified.
 func (s *store) reserve(ctx context.Context, client *access.Client, req driver.Request) (*claim, error) {
 	for {
-		c, err := s.reserveNow(client, req)
-		if !errors.Is(err, apiconv.ErrQuotaExceeded) || !s.reclaim(ctx, client) {
+		c, err := s.reserveNow(ctx, client, req)
+		if !errors.Is(err, apiconv.ErrQuotaExceeded) || errors.Is(err, errCannotWait) || !s.reclaim(ctx, client) {
 			return c, err
 		}
 	}
 }
 
 // reserveNow is reserve without the verification.
-func (s *store) reserveNow(client *access.Client, req driver.Request) (*claim, error) {
-	return s.ledger.reserve(client, claimID{req.Key, client.Bind(req.Owner)}, client.Bind(req.Manager), req.Enqueue)
+func (s *store) reserveNow(ctx context.Context, client *access.Client, req driver.Request) (*claim, error) {
+	admit := func(starting int) error {
+		err := s.shedder.admitAcquisition(starting)
+		// A waiter that has just come from another node has a ticket which this ledger does not know.
+		if err != nil && req.Enqueue && time.Since(exchangeOf(ctx).opened) < s.props.LivenessWindow/2 {
+			return nil
+		}
+		return err
+	}
+	return s.ledger.reserve(client, claimID{req.Key, client.Bind(req.Owner)}, client.Bind(req.Manager), req.Enqueue, admit)
 }
 
 // reclaim reports whether it found locks that the store no longer has. A client's

@@ -120,7 +120,7 @@ func (a *acquisition) runAndConfirm(ctx context.Context) (driver.Lease, error) {
 	if err = cmp.Or(err, ctx.Err()); err != nil || lease.TTL >= ttl {
 		return lease, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, writeStepTimeout)
 	defer cancel()
 	lease.TTL, a.attempted = ttl, time.Now()
 	batch := []driver.Renewal{{Lease: lease}}

@@ -31,10 +31,12 @@ import (
 )
 
 const (
-	// storeTimeout bounds a call to the store about one key.
-	storeTimeout = 5 * time.Second
-	readyTimeout = time.Second
-	listTimeout  = time.Minute
+	// storeTimeout bounds a call to the store about one key. writeStepTimeout bounds an
+	// acquisition or a release, which a slow store must be able to finish.
+	storeTimeout     = 5 * time.Second
+	writeStepTimeout = 2 * storeTimeout
+	readyTimeout     = time.Second
+	listTimeout      = time.Minute
 	// compressMinBytes leaves all but long listings uncompressed.
 	compressMinBytes = 64 << 10
 )
@@ -94,6 +96,7 @@ type Server struct {
 	mux     *http.ServeMux
 	http    *http.Server
 
+	gate        *handshakeGate
 	budgets     budgets
 	connections atomic.Int64
 	probes      singleflight.Group
@@ -127,10 +130,12 @@ func NewWithoutAPI(cfg Config) *Server {
 	s.hub = newHub(claims)
 	s.metrics = newMetrics(cfg.Registry, claims, &s.connections)
 	s.store = &store{backend: cfg.Backend, cluster: cfg.Cluster, props: cfg.Backend.Properties(), ledger: claims, hub: s.hub, metrics: s.metrics}
+	s.store.shedder = newShedder()
 	s.store.runner, _ = cfg.Backend.(batch.Runner)
 	if cfg.History != nil {
 		s.history = newBoundedReader(cfg.History)
 	}
+	s.gate = newHandshakeGate(s.metrics.rejected.WithLabelValues("busy_handshake").Inc)
 	s.http = s.newHTTPServer()
 	return s
 }
@@ -173,9 +178,9 @@ func (s *Server) routes() {
 
 	// Probes need no credentials.
 	path, health := grpchealth.NewHandler(healthService{s}, options, connect.WithReadMaxBytes(maxProbeBytes))
-	s.mux.Handle(path, limitProbes(health))
-	s.mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
-	s.mux.Handle("GET /readyz", limitProbes(http.HandlerFunc(s.serveReady)))
+	s.mux.Handle(path, s.gate.noteProbers(limitProbes(health)))
+	s.mux.Handle("GET /healthz", s.gate.noteProbers(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })))
+	s.mux.Handle("GET /readyz", s.gate.noteProbers(limitProbes(http.HandlerFunc(s.serveReady))))
 	s.mux.Handle("GET /openapi.yaml", limitProbes(http.HandlerFunc(serveOpenAPI)))
 }
 

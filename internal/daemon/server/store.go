@@ -27,6 +27,7 @@ type store struct {
 	ledger  *ledger
 	hub     *hub
 	metrics *metrics
+	shedder *shedder
 
 	reclaims singleflight.Group // by client name
 }
@@ -134,6 +135,16 @@ func (s *store) acquire(ctx context.Context, req driver.Request, from int) (_ dr
 			return resizer.Resize(ctx, req, from)
 		}
 	}
+	lease, err := s.claimOne(ctx, req, call)
+	if from == 0 && errors.Is(err, errCannotWait) {
+		return s.acquireIfFree(ctx, req, err)
+	}
+	return lease, err
+}
+
+func (s *store) claimOne(
+	ctx context.Context, req driver.Request, call func(context.Context, driver.Request) (driver.Lease, error),
+) (driver.Lease, error) {
 	leases, err := s.claim(ctx, []driver.Request{req}, func(bound []driver.Request) ([]driver.Lease, error) {
 		lease, err := call(ctx, bound[0])
 		return []driver.Lease{lease}, err
@@ -142,6 +153,27 @@ func (s *store) acquire(ctx context.Context, req driver.Request, from int) (_ dr
 		return driver.Lease{}, err
 	}
 	return leases[0], nil
+}
+
+// acquireIfFree serves a request that would wait, while there is no room for a waiter. It
+// returns the refusal if the key is held.
+func (s *store) acquireIfFree(ctx context.Context, req driver.Request, refusal error) (driver.Lease, error) {
+	req.Enqueue = false
+	lease, err := s.claimOne(ctx, req, func(ctx context.Context, req driver.Request) (driver.Lease, error) {
+		if _, err := s.backend.Acquire(ctx, req); err != nil {
+			return driver.Lease{}, err
+		}
+		// The grant may be that of an earlier ticket. Only a repetition compares its mode and permits.
+		lease, err := s.backend.Acquire(ctx, req)
+		if err != nil && !errors.Is(err, driver.ErrInvalid) {
+			err = unconfirmed(err)
+		}
+		return lease, err
+	})
+	if errors.Is(err, driver.ErrHeld) || errors.Is(err, apiconv.ErrQuotaExceeded) {
+		return driver.Lease{}, refusal
+	}
+	return lease, err
 }
 
 func (s *store) acquireAll(ctx context.Context, reqs []driver.Request) (_ []driver.Lease, err error) {
@@ -167,7 +199,11 @@ func (s *store) extend(ctx context.Context, batch []driver.Renewal) {
 		}
 	}
 	if len(bound) > 0 {
+		timed := s.shedder.begin()
 		s.backend.Extend(ctx, bound)
+		if timed {
+			s.shedder.end(bound[0].Err == nil)
+		}
 	}
 	for i := range batch {
 		r := &batch[i]
@@ -188,7 +224,12 @@ func (s *store) release(ctx context.Context, lease driver.Lease) (err error) {
 	if lease, err = bindRelease(access.FromContext(ctx), lease); err != nil {
 		return err
 	}
-	if err := s.backend.Release(ctx, lease); err != nil {
+	timed := s.shedder.begin()
+	err = s.backend.Release(ctx, lease)
+	if timed {
+		s.shedder.end(err == nil)
+	}
+	if err != nil {
 		return err
 	}
 	s.ledger.released(claimID{lease.Key, lease.Owner}, since)

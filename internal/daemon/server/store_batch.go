@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
@@ -30,11 +31,11 @@ func (s *store) newStepGroup(ctx context.Context, size int) *stepGroup {
 }
 
 // addAcquire reports whether the request was added.
-func (g *stepGroup) addAcquire(req driver.Request) bool {
+func (g *stepGroup) addAcquire(ctx context.Context, req driver.Request) bool {
 	if g.store.checkRequest(g.client, req) != nil {
 		return false
 	}
-	c, err := g.store.reserveNow(g.client, req)
+	c, err := g.store.reserveNow(ctx, g.client, req)
 	if err == nil {
 		g.steps, g.claims = append(g.steps, batch.Step{Request: g.store.bind(g.client, req)}), append(g.claims, c)
 	}
@@ -53,7 +54,12 @@ func (g *stepGroup) addRelease(lease driver.Lease) bool {
 // run returns the steps with their results, as the client may see them.
 func (g *stepGroup) run(ctx context.Context) []batch.Step {
 	s := g.store
+	release := slices.IndexFunc(g.steps, func(step batch.Step) bool { return step.Release })
+	timed := release >= 0 && s.shedder.begin()
 	s.runner.RunSteps(ctx, g.steps)
+	if timed {
+		s.shedder.end(g.steps[release].Err == nil)
+	}
 	for i := range g.steps {
 		step, op := &g.steps[i], "release"
 		if !step.Release {

@@ -18,7 +18,7 @@ func (s *store) inspect(ctx context.Context, key string) (_ driver.KeyInfo, err 
 	if err := cmp.Or(client.Authorize(access.Read, key), client.Charge(), err); err != nil {
 		return driver.KeyInfo{}, err
 	}
-	infos, err := readWithinBudget(ctx, func() ([]driver.KeyInfo, error) {
+	infos, err := readWithinBudget(ctx, s.shedder.admitLookup, func() ([]driver.KeyInfo, error) {
 		info, err := inspector.Inspect(ctx, key)
 		return []driver.KeyInfo{info}, err
 	})
@@ -40,7 +40,7 @@ func (s *store) list(ctx context.Context, prefix, after string, limit int) (info
 	); err != nil {
 		return nil, err
 	}
-	infos, err = readWithinBudget(ctx, func() ([]driver.KeyInfo, error) {
+	infos, err = readWithinBudget(ctx, s.shedder.admitScan, func() ([]driver.KeyInfo, error) {
 		return listScopes(ctx, inspector, client.Scope(prefix), after, limit)
 	})
 	for _, info := range infos {

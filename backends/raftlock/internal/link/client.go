@@ -23,6 +23,7 @@ type Client struct {
 	broken    chan struct{}
 	slots     chan struct{}
 	readSlots chan struct{} // separate, so that reads cannot use up all slots
+	scanSlots chan struct{} // for reads of many keys
 	outbox    chan *pendingCall
 	lastID    atomic.Uint64
 
@@ -36,6 +37,9 @@ type pendingCall struct {
 	response chan *Response
 	// claimed is set by the writer to send the call, or by the caller to cancel it.
 	claimed atomic.Bool
+	// slots is set for a read that its caller has left. The response frees its slot, so
+	// that canceled reads cannot pile up at the leader. Client.mu guards it.
+	slots chan struct{}
 }
 
 // Run operates a link on conn until it fails or the leader is silent for the
@@ -48,7 +52,7 @@ func Run(conn net.Conn, timeout time.Duration, up func(*Client)) error {
 	}
 	c := &Client{
 		conn: conn, broken: make(chan struct{}),
-		slots: make(chan struct{}, maxInFlight), readSlots: make(chan struct{}, maxInFlight),
+		slots: make(chan struct{}, maxInFlight), readSlots: make(chan struct{}, maxInFlight), scanSlots: make(chan struct{}, maxScans),
 		outbox:  make(chan *pendingCall, maxInFlight),
 		pending: make(map[uint64]*pendingCall),
 	}
@@ -95,6 +99,9 @@ func (c *Client) dispatch(resp *Response) {
 	if call := c.pending[resp.id]; call != nil {
 		delete(c.pending, resp.id)
 		call.response <- resp
+		if call.slots != nil {
+			<-call.slots
+		}
 	}
 	for _, e := range resp.events {
 		c.publish(e)
@@ -134,20 +141,16 @@ func (c *Client) Broken() bool {
 // Do makes a call. The error is [ErrBroken] or that of ctx; sent then says
 // whether the leader may have received the call.
 func (c *Client) Do(ctx context.Context, req Request) (resp *Response, sent bool, err error) {
-	slots := c.slots
-	if req.Query != nil {
-		slots = c.readSlots
-	}
+	slots := c.slotsFor(req.Query)
 	if err := send(ctx, c.broken, slots, struct{}{}); err != nil {
 		return nil, false, err
 	}
-	defer func() { <-slots }()
 	req.id = c.lastID.Add(1)
 	call := &pendingCall{frame: wire.Frame(requestFormat.EncodeSized(state.SizeHint(len(req.Ops)), req.layout)), response: make(chan *Response, 1)}
 	c.mu.Lock()
 	c.pending[req.id] = call
 	c.mu.Unlock()
-	defer c.finish(req.id)
+	defer func() { c.finish(req.id, slots, sent && req.Query != nil) }()
 	if err := send(ctx, c.broken, c.outbox, call); err != nil {
 		return nil, false, err
 	}
@@ -165,10 +168,26 @@ func (c *Client) Do(ctx context.Context, req Request) (resp *Response, sent bool
 	return nil, call.claimed.Swap(true), err
 }
 
-func (c *Client) finish(id uint64) {
+func (c *Client) slotsFor(q *state.Query) chan struct{} {
+	switch {
+	case q == nil:
+		return c.slots
+	case q.Exact:
+		return c.readSlots
+	}
+	return c.scanSlots
+}
+
+// finish frees the slot of a call. With untilAnswered, it leaves that to the response.
+func (c *Client) finish(id uint64, slots chan struct{}, untilAnswered bool) {
 	c.mu.Lock()
+	defer c.mu.Unlock()
+	if call := c.pending[id]; call != nil && untilAnswered {
+		call.slots = slots
+		return
+	}
 	delete(c.pending, id)
-	c.mu.Unlock()
+	<-slots
 }
 
 func send[T any](ctx context.Context, broken <-chan struct{}, ch chan<- T, v T) error {

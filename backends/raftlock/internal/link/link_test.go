@@ -56,7 +56,7 @@ func TestReadsDoNotDelayWrites(t *testing.T) {
 		})
 		c := connect(s)
 		for range 100 {
-			go c.Do(t.Context(), Request{Query: new(state.Query)})
+			go c.Do(t.Context(), Request{Query: &state.Query{Exact: true}})
 		}
 		synctest.Wait()
 		s.Respond(s.Next(nil), state.Outcome{})
@@ -64,6 +64,28 @@ func TestReadsDoNotDelayWrites(t *testing.T) {
 		start := time.Now()
 		if _, _, err := c.Do(t.Context(), withdrawal("o")); err != nil || time.Since(start) > perRead {
 			t.Errorf("the write waited for %d reads: %v", time.Since(start)/perRead, err)
+		}
+	})
+}
+
+func TestCanceledScansDoNotPileUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := NewServer(t.Context(), time.Hour, func(state.Query) []driver.KeyInfo { return nil })
+		c := connect(s)
+		scan := func() (sent bool) {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+			defer cancel()
+			_, sent, _ = c.Do(ctx, Request{Query: new(state.Query)})
+			return sent
+		}
+		for i := range 100 {
+			if sent := scan(); sent != (i < maxScans) {
+				t.Fatalf("scan %d: sent is %v while the leader has answered none", i, sent)
+			}
+		}
+		s.Respond(s.Next(nil), state.Outcome{})
+		if !scan() {
+			t.Error("the responses freed no slot")
 		}
 	})
 }

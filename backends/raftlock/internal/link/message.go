@@ -19,6 +19,8 @@ const (
 	maxResponseSize = 64 << 20
 	// maxInFlight bounds the calls that a client has sent and still waits for.
 	maxInFlight = 4096
+	// maxScans bounds those that read many keys. The leader runs them one by one.
+	maxScans = 4
 )
 
 var (
