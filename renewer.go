@@ -151,7 +151,8 @@ func (r *renewer) applyResult(g *grant, result *driver.Renewal, sent, now instan
 	switch {
 	case !g.state.Held():
 	case err == nil:
-		if result.Lease.TTL >= g.state.TTL() { // a shorter extension does not replace a renewal
+		// Neither a shorter extension nor a response that was overtaken replaces a renewal.
+		if result.Lease.TTL >= g.state.TTL() && g.state.ValidUntil()-now > margin {
 			g.abandonRenewals()
 		}
 		r.reportSuccess(g, margin)

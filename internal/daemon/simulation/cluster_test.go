@@ -34,6 +34,10 @@ var must = daemontest.Must
 
 func TestMain(m *testing.M) {
 	runtime.GOMAXPROCS(2) // a node then runs one handshake at a time, as its one modelled core can
+	// A sync takes real time, but no virtual time, so the logs are kept in memory.
+	if _, err := os.Stat("/dev/shm"); err == nil {
+		os.Setenv("TMPDIR", "/dev/shm")
+	}
 	os.Exit(m.Run())
 }
 
@@ -102,11 +106,7 @@ func (c *cluster) serve(i int, cfg server.Config) {
 
 // startRaft starts three Raft nodes.
 func startRaft(t *testing.T) *cluster {
-	dir, err := os.MkdirTemp("/dev/shm", "dlm-simulation") // a sync takes real time, but no virtual time
-	if err != nil {
-		dir = t.TempDir()
-	}
-	t.Cleanup(func() { os.RemoveAll(dir) })
+	dir := t.TempDir()
 	c := newCluster(t, 3)
 	var peers []string
 	for i, h := range c.hosts {
