@@ -1,14 +1,20 @@
 import { randomBytes } from "node:crypto";
-import { sleep, until } from "./async";
+import { abortable, sleep, until } from "./async";
 import type { Claim } from "./claim";
-import type { Cluster } from "./cluster";
-import { HeldError, LostError, UnavailableError } from "./errors";
+import type { Cluster, Lane } from "./cluster";
+import { HeldError, LostError, RateLimitedError, UnavailableError } from "./errors";
 import { Lease } from "./lease";
+import { maxLongPollsPerKey } from "./polls";
+import type { Prepared } from "./race";
 import { type Patience, Retry, retryBudgetMs } from "./retry";
-import { decodeGrant, decodeTerm, duration, encodeLock, Failure, type LockId, type Message } from "./wire";
+import { Ticket } from "./ticket";
+import type { LockId, Message, Term, Timing } from "./wire";
+import { decodeGrant, decodeTerm, duration, encodeLock, Failure } from "./wire";
 
 /** The longest wait of one call. */
-const pollMs = 2000;
+const longPollMs = 2000;
+/** The wait of a call that only joins the queue, or keeps the place. */
+const shortPollMs = 1;
 /** How many grants may expire in transit before the TTL counts as too short. */
 const maxLateGrants = 5;
 /** How long a failed acquisition waits for its withdrawal, which then goes on in the background. */
@@ -29,9 +35,17 @@ export class Acquisition {
   #stored = false;
   /** Whether a call was sent that has not ended with a response or a failure. */
   #inFlight = false;
-  #queued = false;
-  /** Bounds a call's wait and its timeout, so that the next call comes in time to keep the place. */
-  #limitMs = Infinity;
+  readonly #ticket = new Ticket();
+  /** When the wait of the latest call ends at the daemon, at the earliest. */
+  #waitEnds = 0;
+  /** It is "acquire" until the key is known to be held. */
+  #lane: Lane = "acquire";
+  #position = 0;
+  #leaveLongPolls = (): void => undefined;
+  /** Ends the pause between two short polls. */
+  #wake = (): void => undefined;
+  /** Whether to ask for the whole TTL in one call, because a provisional grant has lapsed before it could be confirmed. */
+  #direct = false;
   #lateGrants = 0;
 
   constructor(
@@ -50,7 +64,7 @@ export class Acquisition {
   /** Passes the grant to `accept`, or withdraws the request. An abort cannot come between the last check and `accept`. */
   async run<T>(accept: (granted: Granted) => T): Promise<T> {
     try {
-      const granted = await this.#poll();
+      const granted = await this.#poll().finally(() => this.#leaveLongPolls());
       this.signal.throwIfAborted();
       return accept(granted);
     } catch (error) {
@@ -74,61 +88,98 @@ export class Acquisition {
         this.#inFlight = false;
         if (failure.error instanceof HeldError) {
           if (now >= this.#end) throw failure.error;
-          this.#queued = true;
-          this.#limitMs = failure.resumeWithinMs / 2 || Infinity;
+          await this.#awaitTurn(failure.timing);
           retry = new Retry();
           continue;
         }
-        const again = retry.allows(failure, now, cluster.nodes.count, this.#patience());
-        if (!again || (claim.waitMs > 0 && now >= this.#end && retry.failures > 1)) throw failure.error;
-        await cluster.backOff(retry.failures, this.signal);
+        const patience = this.#patience(failure);
+        const pauseMs = retry.next(failure, cluster.running.now(), cluster.nodes.count, cluster.clock.random(), patience);
+        if (pauseMs === undefined || (claim.waitMs > 0 && now >= this.#end && retry.failures > 1)) throw failure.error;
+        if (pauseMs > 0) await sleep(cluster.clock, pauseMs, this.signal);
       }
     }
   }
 
+  /** Records the ticket. Waits until this request may make long polls, or until its next short poll is due. */
+  async #awaitTurn({ resumeWithinMs = 0, position = 0 }: Timing): Promise<void> {
+    const { clock, longPolls } = this.cluster;
+    const now = clock.now();
+    this.#ticket.refreshed(Math.min(now, this.#waitEnds), resumeWithinMs);
+    this.#direct = false;
+    // A waiter that has lost its place leaves its long polls to those that are now ahead of it.
+    const queuedAnew = this.#lane === "acquire" || position > this.#position + maxLongPollsPerKey;
+    this.#position = position;
+    if (queuedAnew) {
+      this.#leaveLongPolls();
+      this.#lane = "shortPoll";
+      this.#leaveLongPolls = longPolls.join(this.claim.key, () => {
+        this.#lane = "longPoll";
+        this.#wake();
+      });
+    }
+    if (this.#lane === "longPoll") return;
+    const pauseMs = Math.min(Math.max(position, 1) * 1000, this.#ticket.pollMs(now), this.#end - now);
+    let cancel = (): void => undefined;
+    const woken = new Promise<void>((wake) => {
+      this.#wake = wake;
+      cancel = clock.timer(now + pauseMs, wake);
+    });
+    await abortable(woken, this.signal).finally(cancel);
+  }
+
   /** A wait outlasts an outage, unless the client has never reached a node: then the URL is probably wrong. */
-  #patience(): Patience {
+  #patience({ error }: Failure): Patience {
     const { election, waitMs } = this.claim;
-    const patient = election || (waitMs > 0 && this.cluster.nodes.count > 0);
-    return { outageMs: patient ? Infinity : retryBudgetMs, refusalMs: !this.#queued ? 0 : election ? Infinity : retryBudgetMs };
+    const now = this.cluster.clock.now();
+    const patient = election || (waitMs > 0 && (this.cluster.nodes.count > 0 || error instanceof RateLimitedError));
+    return {
+      outageMs: patient ? Infinity : retryBudgetMs,
+      refusalMs: this.#lane === "acquire" ? 0 : election ? Infinity : retryBudgetMs,
+      maxPauseMs: Math.min(this.#ticket.maxPauseMs(now), waitMs > 0 ? Math.max(this.#end - now, 0) : Infinity),
+    };
+  }
+
+  #prepare(long: boolean): Prepared<{ id: LockId; term: Term }> {
+    const { claim } = this;
+    const now = this.cluster.clock.now();
+    const longestMs = long ? Math.min(longPollMs, this.#end - now, this.#ticket.pollMs(now)) : 0;
+    const waitMs = claim.waitMs > 0 && !this.#direct ? Math.max(longestMs, shortPollMs) : 0;
+    this.#inFlight = true;
+    this.#waitEnds = Math.min(this.#waitEnds, now + waitMs);
+    const body = {
+      ...this.#identity,
+      ttl: duration(claim.ttlMs),
+      ...(this.#direct ? {} : { wait: duration(waitMs) }),
+      permits: claim.permits,
+      ...(claim.shared ? { mode: "MODE_SHARED" } : {}),
+    };
+    return { body, decode: decodeGrant, waitMs };
   }
 
   /** Returns undefined for a grant that ended before it could be used. */
   async #attempt(): Promise<Granted | undefined> {
     const { cluster, claim, signal } = this;
-    const waitMs = Math.max(Math.min(this.#end - cluster.clock.now(), pollMs, this.#limitMs), 0);
-    const { id, term } = await cluster.attempt({
-      method: "Acquire",
-      lane: waitMs > 0 ? "wait" : "call",
-      body: {
-        ...this.#identity,
-        ttl: duration(claim.ttlMs),
-        wait: duration(waitMs),
-        permits: claim.permits,
-        ...(claim.shared ? { mode: "MODE_SHARED" } : {}),
-      },
-      decode: decodeGrant,
+    const lane = this.#lane;
+    this.#waitEnds = Infinity;
+    const { id, term } = await cluster.attempt(lane, {
+      method: this.#direct ? "TryLock" : "Acquire",
+      prepare: (hedge) => this.#prepare(lane === "longPoll" && !hedge), // a hedge shows at once whether its node works
       signal,
-      waitMs,
-      limitMs: this.#limitMs,
-      onSend: () => (this.#inFlight = true),
+      maxPauseMs: () => Math.max(this.#ticket.patienceMs, 2 * cluster.nodes.slownessMs),
     });
     this.#inFlight = false;
     this.#stored = true;
     // The daemon grants for a few seconds at most, in case the caller is gone. A renewal confirms the grant for the whole TTL.
     let confirmed = term;
-    if (term.ttlMs < claim.ttlMs || term.sent + term.validForMs - cluster.clock.now() < (claim.ttlMs * 3) / 4) {
+    const leftMs = (): number => term.sent + term.validForMs - cluster.clock.now();
+    if (term.ttlMs < claim.ttlMs || leftMs() < (claim.ttlMs * 3) / 4) {
       try {
-        confirmed = await cluster.attempt({
-          method: "Extend",
-          lane: "hold",
-          body: encodeLock(id, claim.ttlMs),
-          decode: decodeTerm,
-          signal,
-        });
+        const prepare = (): Prepared<Term> => ({ body: encodeLock(id, claim.ttlMs), decode: decodeTerm });
+        confirmed = await cluster.attempt("confirm", { method: "Extend", prepare, signal });
       } catch (failure) {
-        if (failure instanceof Failure && failure.error instanceof LostError) return undefined;
-        throw failure;
+        if (!(failure instanceof Failure && failure.error instanceof LostError)) throw failure;
+        this.#direct = term.ttlMs < claim.ttlMs && leftMs() <= 0;
+        return undefined;
       }
     }
     const now = cluster.clock.now();
@@ -142,6 +193,6 @@ export class Acquisition {
     const first = withdraw();
     // The withdrawal can overtake the interrupted call, which would then queue again.
     if (this.#inFlight) void cluster.track(first.then(() => sleep(cluster.clock, settleMs, cluster.closed)).then(withdraw));
-    await until(cluster.clock, cluster.clock.now() + withdrawTimeoutMs, first).catch(() => undefined); // what remains lapses
+    await until(cluster.running, cluster.running.now() + withdrawTimeoutMs, first).catch(() => undefined); // what remains lapses
   }
 }

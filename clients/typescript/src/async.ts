@@ -46,33 +46,37 @@ export class Gate {
     this.#free = size;
   }
 
-  /** Resolves to a function that leaves the gate. Calling that again does nothing. */
-  async enter(signal: AbortSignal): Promise<() => void> {
-    signal.throwIfAborted();
-    if (this.#free > 0) this.#free--;
-    else await this.#awaitTurn(signal);
-    let inside = true;
+  /** Calls `admit` when it is the caller's turn, which may be now. Returns a function that leaves the gate or its queue. */
+  join(admit: () => void): () => void {
+    let inside = false;
+    const enter = (): void => {
+      this.#queue.delete(enter);
+      this.#free--;
+      inside = true;
+      admit();
+    };
+    if (this.#free > 0) enter();
+    else this.#queue.add(enter);
     return () => {
+      this.#queue.delete(enter);
       if (!inside) return;
       inside = false;
+      this.#free++;
       const [next] = this.#queue;
-      if (next) next();
-      else this.#free++;
+      next?.();
     };
   }
 
-  #awaitTurn(signal: AbortSignal): Promise<void> {
-    return new Promise((resolve, reject) => {
-      const admit = (): void => {
-        this.#queue.delete(admit);
-        cancel();
-        resolve();
-      };
-      this.#queue.add(admit);
-      const cancel = onAbort(signal, () => {
-        this.#queue.delete(admit);
-        reject(signal.reason as Error);
-      });
-    });
+  /** Resolves to a function that leaves the gate. Calling that again does nothing. */
+  async enter(signal: AbortSignal): Promise<() => void> {
+    signal.throwIfAborted();
+    let leave = (): void => undefined;
+    try {
+      await abortable(new Promise<void>((admit) => (leave = this.join(admit))), signal);
+    } catch (error) {
+      leave();
+      throw error;
+    }
+    return leave;
   }
 }

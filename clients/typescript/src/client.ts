@@ -3,11 +3,11 @@ import { Acquisition } from "./acquisition";
 import { onAbort, until } from "./async";
 import { checkKey, checkOptions, checkText, type Claim, leadClaim, lockClaim } from "./claim";
 import { systemClock } from "./clock";
-import { type Call, Cluster } from "./cluster";
+import { Cluster, type Runtime } from "./cluster";
 import { ClosedError, InvalidError, LostError } from "./errors";
-import type { Runtime } from "./exchange";
 import { Keeper } from "./keeper";
 import type { Grant } from "./lock";
+import type { Prepared } from "./race";
 import { readSettings, type Settings } from "./settings";
 import { HttpTransport } from "./transport";
 import type { CallOptions, KeyInfo, Leader, LeadOptions, Lock, LockOptions, TryOptions } from "./types";
@@ -91,7 +91,7 @@ export class Client implements AsyncDisposable {
   /** Returns the holders and waiters of a key. */
   async get(key: string, options: CallOptions = {}): Promise<KeyInfo> {
     checkKey(key);
-    return this.#read({ method: "Get", body: { key }, decode: decodeGet }, options);
+    return this.#read("Get", { body: { key }, decode: decodeGet }, options);
   }
 
   /** Returns all keys in use that begin with the prefix, in byte order. */
@@ -100,7 +100,7 @@ export class Client implements AsyncDisposable {
     const locks: KeyInfo[] = [];
     let after = "";
     do {
-      const page = await this.#read({ method: "List", body: { prefix, after }, decode: decodePage }, options);
+      const page = await this.#read("List", { body: { prefix, after }, decode: decodePage }, options);
       locks.push(...page.locks);
       after = page.nextAfter;
     } while (after);
@@ -141,9 +141,9 @@ export class Client implements AsyncDisposable {
     }
   }
 
-  #read<T>(call: Pick<Call<T>, "method" | "body" | "decode">, options: CallOptions): Promise<T> {
+  #read<T>(method: "Get" | "List", request: Prepared<T>, options: CallOptions): Promise<T> {
     checkOptions(options, ["signal"]);
-    return this.#withSignal(options.signal, (signal) => this.#cluster.call({ ...call, lane: "call", signal }));
+    return this.#withSignal(options.signal, (signal) => this.#cluster.call("read", { method, prepare: () => request, signal }));
   }
 
   #acquire(claim: Claim, signal: AbortSignal | undefined): Promise<Grant> {
@@ -170,6 +170,7 @@ export class Client implements AsyncDisposable {
     if (release.status === "fulfilled") return outcome;
     const error: unknown = release.reason;
     if (body.status === "fulfilled" || body.reason === error) throw error;
-    throw error instanceof LostError ? new LostError(error.key, error.token, error.reason, { cause: body.reason }) : body.reason;
+    if (!(error instanceof LostError)) throw body.reason;
+    throw new LostError(error.key, error.token, error.reason, { cause: body.reason }, error.renewalFailure);
   }
 }

@@ -1,34 +1,35 @@
-import { abortable, Gate, sleep, until } from "./async";
+import { abortable, sleep, until } from "./async";
 import type { Clock } from "./clock";
 import { ClosedError } from "./errors";
-import { exchange, type Runtime } from "./exchange";
 import { Nodes } from "./nodes";
-import { backoffMs, Retry, retryBudgetMs } from "./retry";
+import { LongPolls, maxLongPolls } from "./polls";
+import { type Call, Race, Window } from "./race";
+import { Retry, retryBudgetMs } from "./retry";
+import { RunningClock } from "./running";
 import type { Settings } from "./settings";
-import type { Lane } from "./transport";
+import type { Transport } from "./transport";
 import { Failure, type Message } from "./wire";
 
-export interface Call<T> {
-  method: "Acquire" | "Extend" | "Release" | "Get" | "List";
-  lane: Lane;
-  body: Message;
-  /** `sent` is the time just before this attempt. */
-  decode: (response: Message, sent: number) => T;
-  signal: AbortSignal;
-  /** How long the daemon may wait for the key. */
-  waitMs?: number;
-  /** Shortens the URL's timeout. */
-  limitMs?: number;
-  onSend?: () => void;
+export interface Runtime {
+  clock: Clock;
+  transport: Transport;
 }
 
+/** Each kind of call has its own window, so that none queues behind another kind. */
+export type Lane = "renew" | "release" | "acquire" | "confirm" | "longPoll" | "shortPoll" | "read";
+
+/** The shortest pause that a deadline forces on a release. */
+const minPauseMs = 500;
 /** Close waits for releases and withdrawals until none has succeeded in a period of this length. */
 const closeTimeoutMs = 5000;
 
 /** Sends calls of LockService to the selected node, and fails over. */
 export class Cluster {
   readonly clock: Clock;
+  /** The clock for timeouts. */
+  readonly running: Clock;
   readonly nodes: Nodes;
+  readonly longPolls = new LongPolls();
   readonly #closed = new AbortController();
   /** Aborts when the client has finished closing. */
   readonly closed: AbortSignal = this.#closed.signal;
@@ -36,65 +37,54 @@ export class Cluster {
   /** The number of successful releases and withdrawals. */
   #freed = 0;
   // A burst of calls must not open so many connections at once that the handshakes delay renewals.
-  readonly #gates = { renew: new Gate(Infinity), hold: new Gate(32), call: new Gate(32), wait: new Gate(64) };
+  readonly #windows: Record<Lane, Window> = {
+    renew: new Window(128),
+    release: new Window(32),
+    acquire: new Window(32),
+    confirm: new Window(maxLongPolls),
+    longPoll: new Window(maxLongPolls),
+    shortPoll: new Window(16),
+    read: new Window(16),
+  };
 
   constructor(
-    private readonly settings: Pick<Settings, "endpoints" | "timeoutMs">,
+    settings: Pick<Settings, "endpoints" | "timeoutMs">,
     private readonly runtime: Runtime,
   ) {
     this.clock = runtime.clock;
-    this.nodes = new Nodes(settings.endpoints, runtime, this.closed);
+    this.running = new RunningClock(runtime.clock);
+    this.nodes = new Nodes(settings, runtime.transport, this.running, this.closed);
   }
 
-  /** Makes one attempt. Rejects with a Failure, or with the signal's reason. */
-  async attempt<T>({ method, lane, body, decode, signal, waitMs, limitMs = Infinity, onSend }: Call<T>): Promise<T> {
-    const timeoutMs = Math.min(this.settings.timeoutMs, limitMs);
-    await abortable(this.nodes.select(timeoutMs), signal); // outside the gate, so that all calls see a failed probe at once
-    const leave = await this.#gates[lane].enter(signal);
+  /** Makes one attempt, with its hedges. Rejects with a Failure, or with the signal's reason. */
+  async attempt<T>(lane: Lane, call: Call<T>): Promise<T> {
+    const { nodes } = this;
+    // This comes before the window, so that all calls see a failed survey at once.
+    if (nodes.count === 0) await abortable(nodes.connect(), call.signal);
+    const window = this.#windows[lane];
+    const leave = await window.calls.enter(call.signal);
     try {
-      const target = await abortable(this.nodes.select(timeoutMs), signal);
-      // A waiter must keep calling to keep its place, so it passes the gate as soon as it has a connection.
-      const request = {
-        target,
-        lane,
-        method: `LockService/${method}`,
-        body,
-        signal,
-        onSent: lane === "wait" ? leave : () => undefined,
-      };
-      try {
-        signal.throwIfAborted();
-        onSend?.();
-        const sent = this.clock.now();
-        const result = decode(await exchange(this.runtime, request, timeoutMs, waitMs), sent);
-        if (Array.isArray(result) && result.some(blamesNode)) this.nodes.retire(target);
-        return result;
-      } catch (error) {
-        if (blamesNode(error)) this.nodes.retire(target);
-        throw error;
-      }
+      return await new Race(call, window, nodes, this.clock, this.running).run();
     } finally {
       leave();
     }
   }
 
   /** Repeats a call while it fails for a passing reason. Rejects with a DlmError, or with the signal's reason. */
-  async call<T>(call: Call<T>, outageMs = retryBudgetMs, background = false, onFailure?: (failure: Failure) => void): Promise<T> {
+  async call<T>(lane: Lane, call: Call<T>, outageMs = retryBudgetMs, onFailure?: (failure: Failure) => void): Promise<T> {
+    const { clock } = this;
     for (const retry = new Retry(); ;) {
       try {
-        return await this.attempt(call);
+        return await this.attempt(lane, call);
       } catch (failure) {
         if (!(failure instanceof Failure)) throw failure;
         onFailure?.(failure);
-        if (!retry.allows(failure, this.clock.now(), this.nodes.count, { outageMs, refusalMs: 0 })) throw failure.error;
-        await this.backOff(retry.failures, call.signal, background);
+        const patience = { outageMs, refusalMs: 0, maxPauseMs: call.maxPauseMs?.(clock.now()) ?? Infinity };
+        const pauseMs = retry.next(failure, this.running.now(), this.nodes.count, clock.random(), patience);
+        if (pauseMs === undefined) throw failure.error;
+        if (pauseMs > 0) await sleep(clock, pauseMs, call.signal, lane === "release");
       }
     }
-  }
-
-  async backOff(failures: number, signal: AbortSignal, background = false): Promise<void> {
-    const pauseMs = backoffMs(failures, this.clock.random());
-    if (pauseMs > 0) await sleep(this.clock, pauseMs, signal, background);
   }
 
   /** Releases a lock or withdraws a request. The retries do not keep the process alive, but close waits for them. */
@@ -102,9 +92,10 @@ export class Cluster {
     const decode = (): void => {
       this.#freed++;
     };
-    return this.track(
-      this.call({ method: "Release", lane: "hold", body, decode, signal: this.closed }, outageMs, true, onFailure),
-    );
+    const end = this.clock.now() + outageMs;
+    const maxPauseMs = (at: number): number => Math.max((end - at) / 2, minPauseMs);
+    const call = { method: "Release", prepare: () => ({ body, decode }), signal: this.closed, maxPauseMs } as const;
+    return this.track(this.call("release", call, outageMs, onFailure));
   }
 
   /** Makes close wait for the promise. Its rejection counts as handled. */
@@ -122,13 +113,9 @@ export class Cluster {
     const drained = drain();
     for (let before = -1; this.#cleanups.size > 0 && this.#freed > before;) {
       before = this.#freed;
-      await until(this.clock, this.clock.now() + closeTimeoutMs, drained);
+      await until(this.running, this.running.now() + closeTimeoutMs, drained);
     }
     this.#closed.abort(new ClosedError());
     this.runtime.transport.close();
   }
-}
-
-function blamesNode(result: unknown): boolean {
-  return result instanceof Failure && result.kind !== "final" && result.kind !== "busy";
 }

@@ -41,9 +41,12 @@ export class LostError extends DlmError {
     readonly token: bigint,
     readonly reason: LossReason,
     options?: { cause: unknown },
+    /** Why the last renewal failed, or "". */
+    readonly renewalFailure = "",
   ) {
     const also = options?.cause instanceof Error ? `; the function failed with: ${options.cause.message}` : "";
-    super(`the lock on ${JSON.stringify(key)} was lost: ${lossMessages[reason]}${also}`, options);
+    const why = renewalFailure && ` (${renewalFailure})`;
+    super(`the lock on ${JSON.stringify(key)} was lost: ${lossMessages[reason]}${why}${also}`, options);
   }
 
   /** Lets loggers serialize the error: JSON.stringify refuses a bigint. */
@@ -77,9 +80,18 @@ export class LimitError extends DlmError {
   override name = "LimitError";
 }
 
-/** The daemon kept refusing the call because the client calls too often. */
+/** The daemon is busy, or the client calls too often. */
 export class RateLimitedError extends LimitError {
   override name = "RateLimitedError";
+
+  constructor(
+    message?: string,
+    options?: { cause?: unknown },
+    /** How long the daemon asked the client to stay away, or 0 if it did not say. */
+    readonly retryAfterMs = 0,
+  ) {
+    super(message, options);
+  }
 }
 
 /** The client has too many locks or waiters. */

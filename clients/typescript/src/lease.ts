@@ -1,8 +1,7 @@
-import { backoffMs } from "./retry";
-import type { Term } from "./wire";
+import { askedMs, backoffMs, pauseMs } from "./retry";
+import type { Failure, Term } from "./wire";
 
-/** The shortest timeout of a renewal, and the shortest pause before a second retry. */
-const minTimeoutMs = 25;
+/** The shortest pause before a second retry. */
 const minPauseMs = 5;
 
 /** Decides when a lock expires and when it is renewed. It does no I/O and reads no clock. */
@@ -11,7 +10,11 @@ export class Lease {
   validUntil = -Infinity;
   /** When the next renewal is due. */
   renewAt = Infinity;
+  /** Why the latest renewal failed, or "". */
+  failure = "";
   #failures = 0;
+  /** The time from the latest response to the next renewal, without jitter. */
+  #intervalMs = 0;
 
   constructor(
     readonly ttlMs: number,
@@ -36,25 +39,38 @@ export class Lease {
     return this.renewAt <= now + this.ttlMs / 12;
   }
 
-  /** Returns the timeout of a renewal that is sent at `now`. It leaves time to try another node. */
-  timeoutMs(now: number): number {
-    return Math.max((this.deadline - now) / 2, minTimeoutMs);
+  /** Returns the longest time from `at` to the next request. It leaves as much for that request. */
+  maxPauseMs(at: number): number {
+    return Math.max((this.deadline - at) / 2, this.ttlMs / 60);
+  }
+
+  /** Brings the next renewal forward by up to a quarter of its interval, so that clients that started together drift apart. */
+  spread(random: number): void {
+    this.renewAt -= (this.#intervalMs * random) / 4;
   }
 
   /** Applies a renewal whose response arrived at `now`. It never shortens the lease, and never revives an expired one. */
-  renewed(term: Term, now: number): void {
-    if (!this.expired(now)) this.#apply(term, now);
+  renewed(term: Term, now: number, random: number): void {
+    if (this.expired(now)) return;
+    this.#apply(term, now);
+    this.spread(random);
   }
 
   /** Schedules the retry of a failed renewal. Retries back off, but become more frequent as the deadline approaches. */
-  failed(now: number, random: number): void {
-    this.renewAt = now + Math.min(backoffMs(++this.#failures, random), Math.max((this.deadline - now) / 8, minPauseMs));
+  failed(failure: Failure, now: number, nodes: number, random: number): void {
+    this.failure = failure.message;
+    this.#failures++;
+    const backoff = Math.min(backoffMs(this.#failures, random), Math.max((this.deadline - now) / 8, minPauseMs));
+    const asked = Math.min(pauseMs(0, askedMs(failure, this.#failures, nodes), random), this.maxPauseMs(now));
+    this.renewAt = now + Math.max(backoff, asked);
   }
 
   #apply({ sent, validForMs }: Term, now: number): void {
     this.validUntil = Math.max(this.validUntil, sent + validForMs);
     // On stores whose sessions are shorter than the TTL, less remains. Half of that is kept for retries.
     this.renewAt = Math.min(sent + this.ttlMs / 3, (now + this.deadline) / 2);
+    this.#intervalMs = Math.max(this.renewAt - now, 0);
     this.#failures = 0;
+    this.failure = "";
   }
 }

@@ -24,7 +24,7 @@ export class Grant {
   /** Returns why the lock has ended. It reads the clock, because timers do not run while the event loop is blocked. */
   ended(): LostError | ReleasedError | undefined {
     if (!this.#ended && this.lease.expired(this.cluster.clock.now()))
-      this.#end(new LostError(this.id.key, this.id.token, "expired"));
+      this.#end(new LostError(this.id.key, this.id.token, "expired", undefined, this.lease.failure));
     return this.#ended;
   }
 
@@ -77,26 +77,24 @@ export class Grant {
     const loss = this.#ended instanceof LostError ? this.#ended : undefined;
     if (loss?.reason === "gone" || loss?.reason === "taken") throw loss;
     // An expired lock is released too: a renewal without a response may have extended it.
-    const failures = { inDoubt: false };
-    const freed = cluster.free(encodeLock(this.id), lease.ttlMs, (failure) => (failures.inDoubt ||= failure.inDoubt));
+    const failures = { inDoubt: false, last: "no node responded in time" };
+    const freed = cluster.free(encodeLock(this.id), lease.ttlMs, (failure) => {
+      failures.inDoubt ||= failure.inDoubt;
+      failures.last = failure.message;
+    });
     if (loss) throw loss;
-    let problem = "no node responded in time";
     try {
-      if (
-        await until(
-          cluster.clock,
-          cluster.clock.now() + releaseTimeoutMs,
-          freed.then(() => true),
-        )
-      )
-        return;
+      const end = cluster.running.now() + Math.max(releaseTimeoutMs, 2 * cluster.nodes.slownessMs);
+      const confirmed = freed.then(() => true);
+      if (await until(cluster.running, end, confirmed)) return;
     } catch (error) {
       // The lock was held when the release began. It is no loss if an earlier attempt freed it, or if it has expired since.
       if (error instanceof LostError && (failures.inDoubt || cluster.clock.now() >= lease.validUntil)) return;
       if (!(error instanceof UnavailableError || error instanceof LimitError || error instanceof ClosedError)) throw error;
-      problem = messageOf(error);
+      failures.last = messageOf(error);
     }
     // The work was exclusive, so this is no error for the caller.
-    process.emitWarning(`the lock on ${JSON.stringify(this.id.key)} may remain until its TTL ends: ${problem}`, "DlmWarning");
+    const warning = `the lock on ${JSON.stringify(this.id.key)} may remain until its TTL ends: ${failures.last}`;
+    process.emitWarning(warning, "DlmWarning");
   }
 }

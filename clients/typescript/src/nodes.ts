@@ -1,109 +1,138 @@
-import { onAbort, until } from "./async";
-import { InvalidError, messageOf, UnavailableError } from "./errors";
-import { exchange, type Runtime } from "./exchange";
-import { hostPort, type Target } from "./transport";
+import type { Clock } from "./clock";
+import { retryBudgetMs } from "./retry";
+import type { Settings } from "./settings";
+import { survey } from "./survey";
+import { addressOf, type Target, type Transport } from "./transport";
 import type { Endpoint } from "./url";
-import { decodeInfo, Failure, type NodeInfo, nodeFailure } from "./wire";
+import { decodeInfo, decodeResponse, type Message, type NodeInfo, nodeFailure } from "./wire";
 
-export type Node = Target & NodeInfo;
+/** The longest response time to which the timeouts adapt. */
+const maxSlownessMs = 5000;
+/** The shortest time between two DNS lookups of a host. */
+const resolveIntervalMs = 1000;
 
-/** How long other nodes may take once one has responded. */
-const graceMs = 200;
-
-export const addressOf = (target: Target): string => hostPort(target.ip, target.port);
-
-/** Selects the node that receives all requests, until one of them fails. */
+/** Knows the nodes, the order in which to use them, and how long they take. */
 export class Nodes {
-  /** How many nodes responded to the last probe. */
-  count = 0;
+  /** The recent response time. It rises at once, and falls by a quarter with each faster response. */
+  slownessMs = 0;
+  /** The first receives all calls. A node that fails moves to the end. It is empty until a node has responded. */
+  #order: Target[] = [];
+  readonly #resolved = new Map<Endpoint, Target[]>();
+  readonly #resolving = new Set<Endpoint>();
+  #resolvedAt = -Infinity;
   /** The cluster that this client has used, or "" for nodes that are not in a Raft cluster. */
   #clusterId = "";
-  #current: Node | undefined;
-  #selecting: Promise<Node> | undefined;
-  /** The addresses that have failed, the most recent last. */
-  #failed: string[] = [];
+  /** The nodes that have named that cluster since they were selected. */
+  readonly #verified = new WeakSet<Target>();
+  #surveying: Promise<void> | undefined;
 
   constructor(
-    private readonly endpoints: Endpoint[],
-    private readonly runtime: Runtime,
+    private readonly settings: Pick<Settings, "endpoints" | "timeoutMs">,
+    private readonly transport: Transport,
+    private readonly running: Clock,
     private readonly closed: AbortSignal,
   ) {}
 
-  /** Rejects with a Failure if no node can be used. Concurrent calls share one probe. */
-  async select(timeoutMs: number): Promise<Node> {
-    if (this.#current) return this.#current;
-    this.#selecting ??= this.#probeAll(timeoutMs)
-      .then((results) => (this.#current = this.#choose(results)))
-      .finally(() => (this.#selecting = undefined));
-    return this.#selecting;
+  get count(): number {
+    return this.#order.length;
   }
 
-  /** Makes the next request select again, unless that has happened since this node was selected. */
-  retire(node: Node): void {
-    if (this.#current !== node) return;
-    this.#current = undefined;
-    this.#failed = [...this.#failed.filter((address) => address !== addressOf(node)), addressOf(node)].slice(-100);
+  /** How long a node may take before another gets the same request. */
+  get patienceMs(): number {
+    return Math.max(this.settings.timeoutMs, 2 * this.slownessMs);
   }
 
-  /** Calls Info on all addresses at once, so that silent nodes cost no timeout. Returns the results in order of arrival. */
-  async #probeAll(timeoutMs: number): Promise<(Node | Failure)[]> {
-    const { clock, transport } = this.runtime;
-    const results: (Node | Failure)[] = [];
-    const controller = new AbortController();
-    const unlink = onAbort(this.closed, () => controller.abort());
-    let responded = (): void => undefined;
-    const first = new Promise<void>((resolve) => (responded = resolve));
-    const record = (name: string) => (error: unknown) => {
-      const ordinary = !(error instanceof Failure) || error.error instanceof UnavailableError;
-      const kind = error instanceof Failure ? error.kind : "node";
-      results.push(ordinary ? new Failure(new UnavailableError(`${name}: ${messageOf(error)}`), kind) : error);
-    };
-    const probe = async (target: Target): Promise<void> => {
-      const request = {
-        target,
-        lane: "renew",
-        method: "DriverService/Info",
-        body: {},
-        signal: controller.signal,
-        onSent: () => undefined,
-      } as const;
-      results.push({ ...target, ...decodeInfo(await exchange(this.runtime, request, timeoutMs)) });
-      responded();
-    };
-    const probeEndpoint = async (endpoint: Endpoint): Promise<void> => {
-      const targets = await transport.resolve(endpoint); // DNS has its own timeouts
-      if (targets.length === 0) throw new Error("no DNS records");
-      await Promise.all(targets.map((target) => probe(target).catch(record(addressOf(target)))));
-    };
-    const all = Promise.all(this.endpoints.map((endpoint) => probeEndpoint(endpoint).catch(record(endpoint.host))));
-    await Promise.race([first, all]);
-    await until(clock, clock.now() + Math.min(graceMs, timeoutMs / 4), all);
-    unlink();
-    controller.abort();
-    return [...results];
+  /** How long all nodes may be silent before a call fails. */
+  get timeoutMs(): number {
+    return Math.max(retryBudgetMs, 2 * this.patienceMs);
   }
 
-  #choose(results: (Node | Failure)[]): Node {
-    const failures = results.filter((result) => result instanceof Failure);
-    const responded = results.filter((result): result is Node => !(result instanceof Failure));
-    const nodes = responded.filter((node) => !this.#clusterId || node.clusterId === this.#clusterId);
-    // Nodes of different clusters would each grant the same key.
-    if (new Set(nodes.map((node) => node.clusterId).filter(Boolean)).size > 1) {
-      throw new Failure(new InvalidError(`the nodes ${nodes.map(addressOf).join(", ")} belong to different clusters`), "refused");
+  /** Makes the first contact, which concurrent calls share. Rejects with a Failure if no node can be used. */
+  connect(): Promise<void> {
+    return (this.#surveying ??= this.#survey().finally(() => (this.#surveying = undefined)));
+  }
+
+  /** Returns the first of the nodes that have been sent a call least often. */
+  pick(asked: Target[]): Target {
+    const times = (node: Target): number => asked.filter((other) => other === node).length;
+    return this.#order.reduce((best, node) => (times(node) < times(best) ? node : best));
+  }
+
+  closeIdle(node: Target): void {
+    this.transport.closeIdle(node);
+  }
+
+  /** Makes the node the last choice. No other node is contacted until a call needs one. */
+  demote(node: Target): void {
+    this.#verified.delete(node);
+    if (this.#order.includes(node)) this.#order = [...this.#order.filter((other) => other !== node), node];
+    if (this.running.now() < this.#resolvedAt + resolveIntervalMs) return;
+    this.#resolvedAt = this.running.now();
+    for (const endpoint of this.settings.endpoints) if (!this.#resolving.has(endpoint)) void this.#refresh(endpoint);
+  }
+
+  /** Rejects with a Failure unless the node is in the client's cluster. Another cluster would grant the same keys again. */
+  async verify(node: Target, signal: AbortSignal): Promise<void> {
+    if (this.#verified.has(node)) return;
+    const { clusterId } = await this.#greet(node, signal);
+    this.#clusterId ||= clusterId;
+    if (clusterId !== this.#clusterId) {
+      const advice = "if that was replaced, create a new client";
+      throw nodeFailure(`${addressOf(node)} is not in the cluster that this client has used; ${advice}`, false);
     }
-    const lastFailure = (node: Node): number => this.#failed.indexOf(addressOf(node));
-    const [best] = nodes.sort((a, b) => +b.available - +a.available || lastFailure(a) - lastFailure(b) || +b.leader - +a.leader);
-    if (best) {
-      this.count = nodes.length;
-      this.#clusterId ||= best.clusterId;
-      return best;
-    }
-    if (responded.length > 0) {
-      throw nodeFailure("no node is in the cluster that this client has used; if that was replaced, create a new client", false);
-    }
-    throw (
-      failures.find((failure) => failure.kind !== "node") ??
-      nodeFailure(`no node responded: ${failures.map(messageOf).join("; ")}`, false)
-    );
+    this.#verified.add(node);
+  }
+
+  /** Sends one request, for which the daemon may wait `waitMs`. Rejects with a Failure, also after the signal has aborted. */
+  async post(target: Target, method: string, body: Message, signal: AbortSignal, waitMs = 0): Promise<Message> {
+    const began = this.running.now();
+    const response = await this.transport.post({ target, method, body, signal });
+    const tookMs = Math.min(this.running.now() - began - waitMs, maxSlownessMs);
+    this.slownessMs = Math.max(tookMs, (this.slownessMs * 3) / 4);
+    return decodeResponse(response, body);
+  }
+
+  async #greet(node: Target, signal: AbortSignal): Promise<NodeInfo> {
+    return decodeInfo(await this.post(node, "DriverService/Info", {}, signal));
+  }
+
+  async #survey(): Promise<void> {
+    const responded = await survey({
+      endpoints: this.settings.endpoints,
+      resolve: (endpoint) => this.#resolve(endpoint),
+      greet: (node, signal) => this.#greet(node, signal),
+      patienceMs: this.patienceMs,
+      timeoutMs: this.timeoutMs,
+      clock: this.running,
+      signal: this.closed,
+    });
+    // The order is random, so that the clients of a failed node spread over the others.
+    const ranked = responded.map((entry) => ({ ...entry, lot: this.running.random() }));
+    ranked.sort((a, b) => +b.available - +a.available || +b.leader - +a.leader || a.lot - b.lot);
+    this.#order = ranked.map(({ node }) => node);
+    this.#clusterId = ranked.find(({ clusterId }) => clusterId)?.clusterId ?? "";
+    if (ranked[0]) this.#verified.add(ranked[0].node);
+    this.#merge();
+  }
+
+  async #resolve(endpoint: Endpoint): Promise<Target[]> {
+    const targets = await this.transport.resolve(endpoint); // DNS has its own timeouts
+    if (targets.length === 0) throw new Error("no DNS records");
+    this.#resolved.set(endpoint, targets);
+    return targets;
+  }
+
+  async #refresh(endpoint: Endpoint): Promise<void> {
+    this.#resolving.add(endpoint);
+    await this.#resolve(endpoint).catch(() => undefined); // the last addresses stay in use
+    this.#resolving.delete(endpoint);
+    this.#merge();
+  }
+
+  /** Drops the addresses that DNS no longer has, and appends the new ones. */
+  #merge(): void {
+    const fresh = new Map([...this.#resolved.values()].flat().map((node) => [addressOf(node), node]));
+    const kept = this.#order.filter((node) => fresh.delete(addressOf(node)));
+    this.#order = [...kept, ...fresh.values()];
   }
 }

@@ -6,7 +6,7 @@ import { connect } from "node:tls";
 import { codeOf, messageOf, UnavailableError } from "./errors";
 import type { Settings } from "./settings";
 import type { Endpoint } from "./url";
-import { Failure, type Message } from "./wire";
+import { Failure, type Message, type Response } from "./wire";
 
 /** One address of an endpoint. */
 export interface Target {
@@ -16,41 +16,42 @@ export interface Target {
   host: string;
 }
 
-/** Each lane has its own connections, so that waits cannot take those that renewals need. */
-export type Lane = "renew" | "hold" | "call" | "wait";
-
 export interface Request {
   target: Target;
-  lane: Lane;
   /** The service and method, as in LockService/Get. */
   method: string;
   body: Message;
   signal: AbortSignal;
-  /** Called when the request has been written to a connection. */
-  onSent: () => void;
 }
 
 /** All network I/O of a client. */
 export interface Transport {
   resolve(endpoint: Endpoint): Promise<Target[]>;
   /** Rejects with a Failure, also after the signal has aborted. */
-  post(request: Request): Promise<{ status: number; body: string }>;
+  post(request: Request): Promise<Response>;
+  closeIdle(target: Target): void;
   close(): void;
 }
 
-export function hostPort(host: string, port: number): string {
+function hostPort(host: string, port: number): string {
   return `${isIPv6(host) ? `[${host}]` : host}:${port}`;
+}
+
+export function addressOf({ ip, port }: Target): string {
+  return hostPort(ip, port);
 }
 
 /** Idle connections are closed before a NAT gateway or a proxy is likely to drop them. */
 const agentOptions = { keepAlive: true, timeout: 30_000 };
 
+/** Gives each request a connection of its own, so that a renewal never queues behind a waiter. */
 export class HttpTransport implements Transport {
   readonly #settings: Settings;
-  readonly #agents = new Map<Lane, http.Agent>();
+  readonly #agent: http.Agent;
 
   constructor(settings: Settings) {
     this.#settings = settings;
+    this.#agent = settings.tls ? tlsAgent(settings.tls) : new http.Agent(agentOptions);
   }
 
   async resolve({ host, port }: Endpoint): Promise<Target[]> {
@@ -63,11 +64,11 @@ export class HttpTransport implements Transport {
     return found.flat();
   }
 
-  post({ target, lane, method, body, signal, onSent }: Request): Promise<{ status: number; body: string }> {
+  post({ target, method, body, signal }: Request): Promise<Response> {
     const { tls, path, token } = this.#settings;
-    const [agent, bearer] = [this.#agent(lane), token()];
+    const bearer = token();
     const options: https.RequestOptions = {
-      agent,
+      agent: this.#agent,
       signal,
       method: "POST",
       host: target.ip,
@@ -83,27 +84,27 @@ export class HttpTransport implements Transport {
     return new Promise((resolve, reject) => {
       const fail = (error: unknown): void => {
         // Whatever broke this connection has probably broken the idle ones too.
-        if (!signal.aborted || signal.reason instanceof Failure) closeIdle(agent, target);
+        if (!signal.aborted) this.closeIdle(target);
         reject(classify(error, request.socket));
       };
       const request = (tls ? https : http).request(options, (response) => {
         const chunks: Buffer[] = [];
         response.on("data", (chunk: Buffer) => chunks.push(chunk)).on("error", fail);
-        response.on("end", () => resolve({ status: response.statusCode ?? 0, body: Buffer.concat(chunks).toString() }));
+        const head = { status: response.statusCode ?? 0, retryAfter: response.headers["retry-after"] };
+        response.on("end", () => resolve({ ...head, body: Buffer.concat(chunks).toString() }));
       });
-      request.on("error", fail).on("finish", onSent).end(JSON.stringify(body));
+      request.on("error", fail).end(JSON.stringify(body));
     });
   }
 
-  close(): void {
-    for (const agent of this.#agents.values()) agent.destroy();
+  closeIdle({ ip, port }: Target): void {
+    for (const [name, sockets = []] of Object.entries(this.#agent.freeSockets)) {
+      if (name.startsWith(`${ip}:${port}:`)) for (const socket of [...sockets]) socket.destroy();
+    }
   }
 
-  #agent(lane: Lane): http.Agent {
-    const { tls } = this.#settings;
-    let agent = this.#agents.get(lane);
-    if (!agent) this.#agents.set(lane, (agent = tls ? tlsAgent(tls) : new http.Agent(agentOptions)));
-    return agent;
+  close(): void {
+    this.#agent.destroy();
   }
 }
 
@@ -117,12 +118,6 @@ function tlsAgent(tls: NonNullable<Settings["tls"]>): https.Agent {
     createConnection: ({ host, port, servername }: { host: string; port: number; servername: string }) =>
       connect({ ...tls(servername || host), host, port }).setNoDelay(),
   });
-}
-
-function closeIdle(agent: http.Agent, { ip, port }: Target): void {
-  for (const [name, sockets = []] of Object.entries(agent.freeSockets)) {
-    if (name.startsWith(`${ip}:${port}:`)) for (const socket of [...sockets]) socket.destroy();
-  }
 }
 
 function classify(error: unknown, socket: Socket | null): Failure {

@@ -33,6 +33,25 @@ export interface LockId {
  */
 export type FailureKind = "node" | "busy" | "refused" | "outdated" | "final";
 
+/** What a failure says about time. */
+export interface Timing {
+  /** For a waiter: how soon it must call again to keep its place. */
+  resumeWithinMs?: number;
+  /** For a waiter: its place in the queue. */
+  position?: number;
+  /** How long the daemon or a proxy asks the client to stay away. */
+  retryAfterMs?: number;
+  /** For a timeout: how long the nodes had been silent. */
+  silentMs?: number;
+}
+
+export interface Response {
+  status: number;
+  body: string;
+  /** The Retry-After header. */
+  retryAfter?: string | undefined;
+}
+
 /** The failure of one request. Users see only its `error`. */
 export class Failure extends Error {
   constructor(
@@ -40,15 +59,28 @@ export class Failure extends Error {
     readonly kind: FailureKind,
     /** Whether the store may have applied the request. */
     readonly inDoubt = false,
-    /** For a waiter: how soon it must call again to keep its place, or 0. */
-    readonly resumeWithinMs = 0,
+    readonly timing: Timing = {},
   ) {
     super(error.message);
   }
 }
 
-export function nodeFailure(message: string, inDoubt = true): Failure {
-  return new Failure(new UnavailableError(message), "node", inDoubt);
+export function nodeFailure(message: string, inDoubt = true, timing: Timing = {}): Failure {
+  return new Failure(new UnavailableError(message), "node", inDoubt, timing);
+}
+
+/** The daemon's own message may already say that it is busy, and when to return. */
+function busy(why: string, retryAfterMs: number): Failure {
+  const what = why.includes("busy") ? why : `the daemon is busy: ${why}`;
+  const when = retryAfterMs > 0 ? `; retry after ${retryAfterMs / 1000}s` : "; retry later";
+  const error = new RateLimitedError(why.includes("retry after") ? what : what + when, undefined, retryAfterMs);
+  return new Failure(error, "busy", false, { retryAfterMs });
+}
+
+/** Returns the milliseconds that a Retry-After header asks for. It has seconds or a date. */
+function headerMs(header = ""): number {
+  if (/^\d{1,9}$/.test(header)) return Number(header) * 1000;
+  return header.endsWith(" GMT") ? Math.max(Date.parse(header) - Date.now() || 0, 0) : 0;
 }
 
 const message = (value: unknown): Message => (typeof value === "object" && value !== null ? (value as Message) : {});
@@ -67,7 +99,7 @@ export function encodeLock(id: LockId, ttlMs?: number): Message {
 }
 
 /** Returns the message of a successful response, and throws a Failure for any other. */
-export function decodeResponse(status: number, body: string, request: Message): Message {
+export function decodeResponse({ status, body, retryAfter }: Response, request: Message): Message {
   let parsed: unknown;
   try {
     parsed = JSON.parse(body);
@@ -77,22 +109,27 @@ export function decodeResponse(status: number, body: string, request: Message): 
   const response = message(parsed);
   if (status === 200 && response === parsed) return response;
   const detail = list(response.details).find((detail) => detail.type === "dlm.v1.Error");
-  if (detail) throw decodeError(message(detail.debug), request);
+  const retryAfterMs = headerMs(retryAfter);
+  if (detail) throw decodeError(message(detail.debug), request, retryAfterMs);
+  if (status === 429) throw busy("HTTP 429", retryAfterMs);
   if (response.code === "invalid_argument") {
     if (!text(response.message).includes("unknown field")) throw new Failure(new InvalidError(text(response.message)), "final");
     throw new Failure(new UnsupportedError("the daemon is too old for this client; upgrade it"), "outdated");
   }
   // The body is left out: a proxy's error page can quote the request's headers.
   const hint = status === 400 ? "; if the port uses TLS, write dlms://" : "";
-  throw nodeFailure(`a proxy or another server responded instead of the daemon, with HTTP ${status}${hint}`);
+  const why = `a proxy or another server responded instead of the daemon, with HTTP ${status}${hint}`;
+  throw nodeFailure(why, true, { retryAfterMs });
 }
 
-function decodeError(detail: Message, request: Message): Failure {
+function decodeError(detail: Message, request: Message, headerMs = 0): Failure {
+  const retryAfterMs = ms(detail.retryAfter) || headerMs;
   const [key, why] = [text(request.key), text(detail.message)];
   switch (detail.reason) {
     case "REASON_HELD": {
       const held = message(detail.held);
-      return new Failure(new HeldError(key, text(held.holder), ms(held.remaining)), "final", false, ms(held.resumeWithin));
+      const timing = { resumeWithinMs: ms(held.resumeWithin), position: Number(held.position) || 0 };
+      return new Failure(new HeldError(key, text(held.holder), ms(held.remaining)), "final", false, timing);
     }
     case "REASON_LOST":
       return new Failure(
@@ -110,11 +147,13 @@ function decodeError(detail: Message, request: Message): Failure {
     case "REASON_QUOTA_EXCEEDED":
       return new Failure(new QuotaExceededError(why), "final");
     case "REASON_RATE_LIMITED":
-      return new Failure(new RateLimitedError(why), "busy");
+      return busy(why, retryAfterMs);
     case "REASON_GRANTS_PAUSED":
-      return new Failure(new UnavailableError(why), "busy");
+      return new Failure(new UnavailableError(why), "busy", false, { retryAfterMs });
     default:
-      return new Failure(new UnavailableError(why), detail.storeRefused ? "refused" : "node", !detail.notApplied);
+      return new Failure(new UnavailableError(why), detail.storeRefused ? "refused" : "node", !detail.notApplied, {
+        retryAfterMs,
+      });
   }
 }
 
@@ -138,12 +177,16 @@ export function decodeGrant(response: Message, sent: number): { id: LockId; term
   return { id, term: decodeTerm(response, sent) };
 }
 
+/** Throws if the node could renew none of the locks for now, because another node may still succeed. */
 export function decodeRenewals(response: Message, sent: number, locks: Message[]): (Term | Failure)[] {
   const results = list(response.results);
   if (results.length !== locks.length) throw malformed();
-  return results.map((result, i) =>
+  const terms = results.map((result, i) =>
     result.error ? decodeError(message(result.error), locks[i] ?? {}) : decodeTerm(result, sent),
   );
+  const [first] = terms;
+  if (first instanceof Failure && terms.every((term) => term instanceof Failure && term.kind !== "final")) throw first;
+  return terms;
 }
 
 export interface NodeInfo {

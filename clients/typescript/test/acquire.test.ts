@@ -37,7 +37,7 @@ test("a wait is a series of short calls with one id, and is withdrawn when it is
   world.script = (request) => (request.method === "Acquire" ? held(request) : undefined);
   const result = world.watch(world.client.lock("k", { waitMs: 5000, label: "job" }));
   await world.clock.runTo(9000);
-  assert.deepEqual(world.calls("Acquire"), ["a@0", "a@2000", "a@4000"]);
+  assert.deepEqual(world.calls("Acquire"), ["a@0", "a@1", "a@2001", "a@4001"]);
   assert.deepEqual(result, { at: 5000, error: new dlm.HeldError("k", "other/1", 4000) });
   assert.deepEqual(world.bodies("Release"), [{ key: "k", label: "job", requestId: [...requestIds(world)][0] }]);
 });
@@ -86,11 +86,11 @@ test("an abort at any step gives either a lock or a withdrawal", async () => {
 
 test("a waiter leaves a silent node in time to keep its place", async () => {
   const world = new World("dlm://a,b?timeout=1m");
-  world.next("Acquire", refusal("HELD", { held: { resumeWithin: "1s" } }, 500), silent);
+  world.next("Acquire", refusal("HELD", { held: { resumeWithin: "1.2s" } }), silent);
   const result = world.watch(world.client.lock("k"));
-  await world.clock.runTo(1500);
-  assert.deepEqual(world.calls("Acquire"), ["a@0", "a@500", "b@1500"]);
-  assert.deepEqual([result.at, requestIds(world).size], [1500, 1]);
+  await world.clock.runTo(1000);
+  assert.deepEqual(world.calls("Acquire"), ["a@0", "a@0", "b@1000"]);
+  assert.deepEqual([result.at, requestIds(world).size], [1000, 1]);
 });
 
 test("a wait outlasts an outage, up to its own limit", async () => {
@@ -147,8 +147,8 @@ test("a rate limit is retried on the same node", async () => {
     ok({ key: "k", owner: "o", token: "1", ...term(3000) }),
   );
   const result = world.watch(world.client.tryLock("k", { ttlMs: 3000 }));
-  await world.clock.runTo(50);
-  assert.deepEqual([world.calls("Acquire"), result.value?.remainingMs], [["a@0", "a@0", "a@50"], 2970]);
+  await world.clock.runTo(150);
+  assert.deepEqual([world.calls("Acquire"), result.value?.remainingMs], [["a@0", "a@50", "a@150"], 2970]);
 });
 
 test("nodes of different clusters are refused", async () => {
@@ -164,7 +164,7 @@ test("the client does not fail over to another cluster", async () => {
   world.script = ({ host }) => (host === "a" ? reset : ok({ properties: {}, available: true, clusterId: "two" }));
   const result = world.watch(world.client.tryLock("x"));
   await world.clock.runTo(11_250);
-  assert.match(String(result.error), /no node is in the cluster/);
+  assert.match(String(result.error), /is not in the cluster/);
   assert.deepEqual(world.calls("Acquire"), ["a@0", "a@0"]);
 });
 

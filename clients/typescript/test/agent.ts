@@ -78,6 +78,14 @@ function hold(request: Request): Promise<object> {
   }).finally(() => waits.delete(id));
 }
 
+/** Blocks the event loop for ever, except for one turn after each step. */
+function stall(stepMs: number): void {
+  setImmediate(() => {
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, stepMs);
+    stall(stepMs);
+  });
+}
+
 async function perform(request: Request): Promise<object> {
   switch (request.op) {
     case "open":
@@ -113,6 +121,9 @@ async function perform(request: Request): Promise<object> {
       const leader = await find(clients, request.client).leader(request.key);
       return leader ? { leader: leader.nodeId, token: leader.term } : {};
     }
+    case "stall":
+      stall(request.wait_ms ?? 0);
+      return {};
     default:
       throw new Error(`unknown op ${request.op}`);
   }

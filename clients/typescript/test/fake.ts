@@ -3,7 +3,7 @@
 import { Client, runtimeKey } from "../src/client";
 import type { Clock } from "../src/clock";
 import type { Request, Transport } from "../src/transport";
-import { type Message, nodeFailure } from "../src/wire";
+import { type Message, nodeFailure, type Response } from "../src/wire";
 
 const settle = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
 
@@ -33,6 +33,19 @@ export class FakeClock implements Clock {
     }
     this.time = end;
   }
+
+  /** Blocks the event loop in steps. After each, it runs only the timers that were set before. */
+  async stall(stepMs: number, steps: number): Promise<void> {
+    for (let i = 0; i < steps; i++) {
+      await settle();
+      this.time += stepMs;
+      for (const timer of [...this.timers].sort((a, b) => a.at - b.at)) {
+        if (timer.at > this.time || !this.timers.delete(timer)) continue;
+        timer.fn();
+        await settle();
+      }
+    }
+  }
 }
 
 export interface Seen {
@@ -47,6 +60,7 @@ export interface Reply {
   status: number;
   body: object | string;
   delay?: number;
+  retryAfter?: string;
 }
 
 export const ok = (body: object, delay = 0): Reply => ({ status: 200, body, delay });
@@ -76,6 +90,8 @@ export function healthy({ host, method, body }: Seen): Reply {
       return ok({ properties: {}, available: true, leader: host === "a", clusterId: "one" });
     case "Acquire":
       return ok({ key: body.key, owner: "me/1", token: "9007199254740993", ...term(Math.min(millis(body.ttl), 7500)) });
+    case "TryLock":
+      return ok({ key: body.key, owner: "me/1", token: "9007199254740994", ...term(millis(body.ttl)) });
     case "Extend":
       return ok(body.locks ? { results: (body.locks as Message[]).map(({ ttl }) => term(millis(ttl))) } : term(millis(body.ttl)));
     default:
@@ -87,6 +103,7 @@ export class World implements Transport {
   readonly clock = new FakeClock();
   readonly seen: Seen[] = [];
   readonly client: Client;
+  readonly closedIdle: string[] = [];
   open = 0;
   /** Overrides the healthy response, unless it returns undefined. */
   script: (request: Seen) => Reply | undefined = () => undefined;
@@ -125,18 +142,18 @@ export class World implements Transport {
   }
 
   resolve: Transport["resolve"] = ({ host, port }) => Promise.resolve([{ ip: host, host, port }]);
+  closeIdle: Transport["closeIdle"] = ({ host }) => void this.closedIdle.push(`${host}@${this.clock.time}`);
   close = (): void => undefined;
 
-  post({ target, method, body, signal, onSent }: Request): Promise<{ status: number; body: string }> {
+  post({ target, method, body, signal }: Request): Promise<Response> {
     const request = { at: this.clock.time, host: target.host, method: method.replace(/.*\//, ""), body };
     this.seen.push(request);
     this.open++;
-    onSent();
-    const { status, body: content, delay } = this.script(request) ?? healthy(request);
-    return new Promise<{ status: number; body: string }>((resolve, reject) => {
+    const { status, body: content, delay, retryAfter } = this.script(request) ?? healthy(request);
+    return new Promise<Response>((resolve, reject) => {
       const respond = (): void => {
         if (status === 0) reject(nodeFailure("connection reset"));
-        else resolve({ status, body: typeof content === "string" ? content : JSON.stringify(content) });
+        else resolve({ status, retryAfter, body: typeof content === "string" ? content : JSON.stringify(content) });
       };
       if (!delay) respond();
       const cancel = delay && delay < Infinity ? this.clock.timer(this.clock.time + delay, respond) : undefined;

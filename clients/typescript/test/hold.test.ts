@@ -37,7 +37,7 @@ test("a silent node leaves time to renew on another", async () => {
   const lock = await world.client.lock("k", { ttlMs: 3000 });
   world.script = ({ host }) => (host === "c" ? undefined : silent);
   await world.clock.runTo(3000);
-  assert.deepEqual(world.calls("Extend"), ["a@1000", `c@${1000 + 985 + 985 / 2 / 4}`]);
+  assert.deepEqual(world.calls("Extend"), ["a@1000", `b@${1000 + 985}`, `c@${1000 + 985 + 985 / 2}`]);
   assert.equal(lock.held, true);
 });
 
@@ -144,9 +144,9 @@ test("thousands of waits do not delay a renewal", async () => {
   const world = new World();
   await world.client.lock("k", { ttlMs: 3000 });
   world.script = (request) => (request.method === "Acquire" ? held(request) : undefined);
-  for (let i = 0; i < 2000; i++) void world.client.lock("busy");
+  for (let i = 0; i < 2000; i++) void world.client.lock(`busy${i}`);
   await world.clock.runTo(1000);
-  assert.equal(world.open, 2000);
+  assert.equal(world.open, 128);
   assert.deepEqual(world.calls("Extend"), ["a@1000"]);
 });
 
@@ -186,7 +186,7 @@ test("a release that reaches no node warns after 5 s and goes on in the backgrou
   await world.clock.runTo(5000);
   assert.deepEqual([result, warn.mock.callCount(), world.busy], [{ at: 5000, value: undefined }, 1, false]);
   await world.clock.runTo(30_000);
-  assert.deepEqual(world.calls("Release"), ["a@0", "b@8250"]);
+  assert.deepEqual(world.calls("Release"), ["a@0", "c@8250"]);
 });
 
 test("a renewal that races the release is no loss", async () => {

@@ -73,7 +73,7 @@ test("a stale connection and a truncated response are retried", async (t) => {
   const address = await serve(t, http.createServer(), (method, { socket, url }, response) => {
     paths.add(url?.replace(/\/dlm\.v1.*/, ""));
     if (used.has(socket)) return Boolean(socket.resetAndDestroy());
-    used.add(socket);
+    if (method === "Extend" || method === "Release") used.add(socket);
     if (method !== "Acquire" || truncated) return false;
     response.writeHead(200, { "content-length": 100 }).write("{", () => socket.destroy());
     return (truncated = true);
@@ -90,7 +90,7 @@ test("a renewal has its own connection while many calls wait", { timeout: 60_000
   const renewal = new Promise<boolean>((resolve) => (renewed = resolve));
   let busy = false;
   const address = await serve(t, http.createServer(), (method, { socket }) => {
-    if (method === "Extend" && waiting.size >= 100) renewed(waiting.has(socket));
+    if (method === "Extend" && waiting.size >= 32) renewed(waiting.has(socket));
     return busy && method === "Acquire" && Boolean(waiting.add(socket));
   });
   const client = new Client(`dlm://${address}?timeout=1m`);
