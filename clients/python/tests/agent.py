@@ -1,6 +1,7 @@
 """Drives a client by JSON lines on stdin and stdout, for tests/clients and the chaos test: agent.py sync|asyncio."""
 
 import asyncio
+import ctypes
 import json
 import os
 import queue
@@ -77,6 +78,10 @@ def describe_leader(leader):
     return {"leader": leader.node_id, "token": str(leader.term)} if leader else {}
 
 
+def hold_gil(request):
+    ctypes.PyDLL(None).usleep(int(request["wait_ms"] * 1000))
+
+
 class Sync:
     def dispatch(self, request):
         if request["op"] == "check":
@@ -114,6 +119,10 @@ class Sync:
                 return {"locks": [describe(info) for info in client.list(request.get("prefix", ""))]}
             case "leader":
                 return describe_leader(client.leader(request["key"]))
+            case "stall":
+                send({"id": request["id"]})
+                while True:
+                    hold_gil(request)
             case _:
                 raise dlm.UnsupportedError("the synchronous API cannot cancel another thread's wait")
         return {}
@@ -186,6 +195,11 @@ class Async:
                 return {"locks": [describe(info) async for info in client.list(request.get("prefix", ""))]}
             case "leader":
                 return describe_leader(await client.leader(request["key"]))
+            case "stall":
+                send({"id": request["id"]})
+                while True:
+                    hold_gil(request)
+                    await asyncio.sleep(0)
         return {}
 
     async def hold(self, request):

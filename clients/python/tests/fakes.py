@@ -1,12 +1,18 @@
 """A daemon in memory, and an event loop in virtual time."""
 
 import asyncio
+import functools
 import json
+import math
 import selectors
 from dataclasses import dataclass
 
-from dlm_client import UnavailableError
+from dlm_client import UnavailableError, _config
 from dlm_client._http import Node
+from dlm_client._lease import Lease
+from dlm_client._protocol import Claim, Response
+from dlm_client._running import loop_time
+from dlm_client._session import Session
 
 
 def failure(reason, **fields):
@@ -26,12 +32,15 @@ class Daemon:
     """Serves exclusive locks that never expire. It is also the client's transport.
 
     `faults` maps a node, or a node and a method, to a fault or to a list of them for the next calls. A fault is a
-    response, a delay in seconds, "silent", "refused", or "lost" for a response that does not arrive.
+    response (a status, a body and perhaps a Retry-After header), a delay in seconds, "silent", "refused", or "lost"
+    for a response that does not arrive.
     """
 
     def __init__(self):
         self.calls, self.faults, self.clusters = [], {}, {}
         self.holders, self.token = {}, 0  # by key: owner and token
+        self.greeted, self.closed_idle, self.hurried = [], [], []
+        self.positions = {}  # of waiters, by label
         self.active = self.most_active = 0
 
     def log(self, *methods):
@@ -40,15 +49,15 @@ class Daemon:
     async def resolve(self, endpoint):
         return [Node(endpoint.host, endpoint.port, endpoint.host)]
 
-    async def close_idle(self, node=None):
-        pass
+    def close_idle(self, node=None):
+        self.closed_idle.append(node and node.name)
 
-    async def post(self, node, method, body, timeout):
+    async def post(self, node, method, body, on_sent, hurry):
         method = method.partition("/")[2]
         if method == "Release" and "requestId" in body:
             method = "Withdraw"
-        if method != "Info":
-            self.calls.append(Call(asyncio.get_running_loop().time(), node.name, method, body))
+        calls = self.greeted if method == "Info" else self.calls
+        calls.append(Call(asyncio.get_running_loop().time(), node.name, method, body))
         fault = self.faults.get((node.name, method), self.faults.get(node.name))
         if isinstance(fault, list):
             fault = fault.pop(0) if fault else None
@@ -56,23 +65,22 @@ class Daemon:
             fault = fault(body)
         if fault == "refused":
             raise UnavailableError("refused", not_applied=True)
+        on_sent()
+        self.hurried.append(hurry)
         self.active += 1
         self.most_active = max(self.most_active, self.active)
         try:
-            async with asyncio.timeout(timeout):
-                if fault == "silent":
-                    await asyncio.Future()
-                if method == "Acquire" and body["key"] in self.holders and not fault:
-                    await self.wait(body)
-                status, response = fault if isinstance(fault, tuple) else self.serve(node.name, method, body)
-                await asyncio.sleep(fault if isinstance(fault, int | float) else 0)
-        except TimeoutError:
-            raise UnavailableError("timeout") from None
+            if fault == "silent":
+                await asyncio.Future()
+            if method == "Acquire" and body["key"] in self.holders and not isinstance(fault, tuple | str):
+                await self.wait(body)
+            status, response, *header = fault if isinstance(fault, tuple) else self.serve(node.name, method, body)
+            await asyncio.sleep(fault if isinstance(fault, int | float) else 0)
         finally:
             self.active -= 1
         if fault == "lost":
             raise UnavailableError("reset")
-        return status, response if isinstance(response, bytes) else json.dumps(response).encode()
+        return Response(status, response if isinstance(response, bytes) else json.dumps(response).encode(), *header)
 
     async def wait(self, body):
         if self.holders[body["key"]][0] != self.owner(body):
@@ -87,13 +95,15 @@ class Daemon:
         match method:
             case "Info":
                 return 200, {"clusterId": self.clusters.get(node, "one")}
-            case "Acquire":
+            case "Acquire" | "TryLock":
                 if not owner:
                     self.token += 1
                     owner, token = self.holders[key] = self.owner(body), str(self.token)
                 if owner != self.owner(body):
-                    return failure("HELD", held={"holder": owner, "remaining": "4s", "resumeWithin": "7.5s"})
-                ttl = f"{min(float(body['ttl'][:-1]), 7.5)}s"
+                    left = f"{7.5 - float(body.get('wait', '7.5s')[:-1]):.3f}s"
+                    held = {"holder": owner, "remaining": "4s", "resumeWithin": left}
+                    return failure("HELD", held={**held, "position": self.positions.get(body["label"], 9)})
+                ttl = f"{min(float(body['ttl'][:-1]), 7.5)}s" if method == "Acquire" else body["ttl"]
                 return 200, {"owner": owner, "token": token, "ttl": ttl, "validFor": ttl}
             case "Extend" if "locks" in body:
                 results = [self.serve(node, method, lock) for lock in body["locks"]]
@@ -114,10 +124,10 @@ class Daemon:
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """Jumps to the next timer instead of sleeping."""
+    """Jumps to the next timer instead of sleeping. With a `step`, each sleep lasts a multiple of that."""
 
     def __init__(self):
-        self.now = 0.0
+        self.now = self.step = 0.0
         selector = selectors.SelectSelector()
         selector.select = self.jump
         super().__init__(selector)
@@ -128,6 +138,45 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def jump(self, timeout):
         assert timeout is not None, "all tasks are blocked"
         assert self.now < 10_000, "the test does not end"
-        if timeout:
+        if timeout and self.step:
+            self.now += self.step * math.ceil((self._scheduled[0].when() - self.now) / self.step)
+        elif timeout:
             self.now = self._scheduled[0].when()
         return []
+
+
+class World(Daemon):
+    """A session and its daemon."""
+
+    def __init__(self, url="dlm://a,b,c"):
+        super().__init__()
+        self.session, self.losses = Session(_config.load(url), self), []
+
+    def lease(self, key="k", ttl=6, wait=math.inf, block=None, **options):
+        lease = Lease(Claim(key, ttl, wait, **options), asyncio.get_running_loop().time, block)
+        lease.on_loss = lambda: self.losses.append((round(loop_time(), 6), key, lease.loss().reason))
+        return lease
+
+    async def acquire(self, *args, **options):
+        lease = self.lease(*args, **options)
+        try:
+            await self.session.acquire(lease)
+        except BaseException:
+            await self.session.finish(lease)
+            raise
+        return lease
+
+    def fail_all(self, fault):
+        self.faults = dict.fromkeys("abc", fault)
+
+
+def virtual(test):
+    @functools.wraps(test)
+    def run(**arguments):
+        errors = []
+        with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+            runner.get_loop().set_exception_handler(lambda _, context: errors.append(context))
+            runner.run(test(**arguments))
+        assert not errors
+
+    return run

@@ -3,11 +3,13 @@
 import asyncio
 import http.server
 import os
+import selectors
 import shutil
 import socket
 import ssl
 import subprocess
 import threading
+import time
 from types import SimpleNamespace
 
 import dns.resolver
@@ -16,6 +18,8 @@ import pytest
 import dlm_client as dlm
 from dlm_client import _config, _runner, _session
 from dlm_client._http import Http, Node
+
+OK = b'HTTP/1.1 200 OK\r\nContent-Length: 11\r\n\r\n{"lock":{}}'
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
@@ -28,7 +32,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.server.seen.append(
             SimpleNamespace(path=self.path, headers=self.headers, peer=peer, port=self.client_address[1])
         )
-        self.wfile.write(b'HTTP/1.1 200 OK\r\nContent-Length: 11\r\n\r\n{"lock":{}}')
+        response = self.server.responses.pop(0) if self.server.responses else OK
+        self.wfile.write(response)
+        self.close_connection = response != OK and b"chunked" not in response
 
 
 class Server(http.server.ThreadingHTTPServer):
@@ -46,7 +52,7 @@ class Server(http.server.ThreadingHTTPServer):
 def server(monkeypatch):
     monkeypatch.setattr(_session, "RETRY_TIME", 0)
     with Server(("127.0.0.1", 0), Handler) as server:
-        server.seen, server.addr = [], f"127.0.0.1:{server.server_port}"
+        server.seen, server.responses, server.addr = [], [], f"127.0.0.1:{server.server_port}"
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         yield server
         server.shutdown()
@@ -145,24 +151,77 @@ def test_srv_targets_must_have_the_domains_certificate(server, certs, monkeypatc
     assert server.seen[0].headers["Host"] == f"locks.test:{server.server_port}"
 
 
-@pytest.mark.parametrize(("url", "not_applied"), [("dlm://a", False), ("dlms://a?insecure=true", True)])
-def test_timeout_closes_the_connection(url, not_applied):
+@pytest.mark.parametrize(("url", "sent"), [("dlm://a", [True]), ("dlms://a?insecure=true", [])])
+def test_cancellation_closes_the_connection(url, sent):
     async def main():
-        loop, clock = asyncio.get_running_loop(), [0]
-        loop.time = lambda: clock[0]
+        loop, seen = asyncio.get_running_loop(), []
         with socket.create_server(("127.0.0.1", 0)) as listener:
             listener.setblocking(False)
-            post = asyncio.create_task(Http(_config.load(url)).post(Node(*listener.getsockname(), "a"), "M", {}, 2))
+            node = Node(*listener.getsockname(), "a")
+            post = asyncio.create_task(Http(_config.load(url)).post(node, "M", {}, lambda: seen.append(True), False))
             with (await loop.sock_accept(listener))[0] as sock:
                 await loop.sock_recv(sock, 1)
-                clock[0] = 2
-                with pytest.raises(dlm.UnavailableError, match="no response within 2s") as caught:
-                    await post
-                assert caught.value.not_applied == not_applied
+                post.cancel()
                 while await loop.sock_recv(sock, 4096):
                     pass
+        assert seen == sent
 
     asyncio.run(main())
+
+
+def post_all(server, url, steps):
+    """Send a request after each step, which returns whether to hurry. Return the responses or errors."""
+
+    async def main():
+        http, node, results = Http(_config.load(url)), Node("127.0.0.1", server.server_port, "a"), []
+        for step in steps:
+            try:
+                results.append(tuple(await http.post(node, "M", {}, lambda: None, step())))
+            except dlm.UnavailableError as error:
+                results.append(error.not_applied)
+        http.close_idle()
+        return results
+
+    return asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("response", "result", "connections"),
+    [
+        (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\n{\r\n1\r\n}\r\n0\r\n\r\n", (200, b"{}", ""), 1),
+        (b"HTTP/1.0 429 No\r\nRetry-After: 7\r\n\r\nslow", (429, b"slow", "7"), 2),
+        (b"HTTP/1.1 103 Hint\r\n\r\nHTTP/1.1 204 OK\r\nConnection: close\r\n\r\n", (204, b"", ""), 2),
+        (OK[:-1], False, 2),
+        (b"SSH-2.0\r\n\r\n", False, 2),
+        (b"", False, 2),
+    ],
+)
+def test_forms_of_responses(server, response, result, connections):
+    server.responses.append(response)
+    assert post_all(server, "dlm://a", [bool, bool]) == [result, (200, b'{"lock":{}}', "")]
+    assert len({request.port for request in server.seen}) == connections
+
+
+def test_hurried_request_reads_the_token_only_after_a_refusal(server, tmp_path):
+    (tmp_path / "t").write_text("old")
+    server.responses += [OK, OK, b"HTTP/1.0 401 No\r\n\r\n"]
+    results = post_all(
+        server, f"dlm://a?token_file={tmp_path}/t", [bool] + [lambda: (tmp_path / "t").write_text("new")] * 2
+    )
+    assert [status for status, _, _ in results] == [200] * 3
+    assert [request.headers["Authorization"][7:] for request in server.seen] == ["old", "old", "old", "new"]
+
+
+def test_busy_loop_polls_only_after_a_millisecond_of_cpu_time(monkeypatch):
+    cpu = [1.0]
+    monkeypatch.setattr(time, "thread_time", lambda: cpu[0])
+    ours, theirs = socket.socketpair()
+    with ours, theirs, _runner._Selector() as selector:
+        selector.busy.acquire()
+        selector.register(ours, selectors.EVENT_WRITE)
+        assert [len(selector.select(timeout)) for timeout in (0, 0, 1)] == [1, 0, 1]
+        cpu[0] += 0.001
+        assert len(selector.select(0)) == 1
 
 
 def test_child_shares_no_socket(server):

@@ -1,18 +1,13 @@
 """Acquisition, renewal, failover and release in virtual time."""
 
 import asyncio
-import functools
 import math
 
 import pytest
-from fakes import Daemon, VirtualLoop, failure
+from fakes import World, failure, virtual
 
 import dlm_client as dlm
-from dlm_client import _config
-from dlm_client._lease import Lease
-from dlm_client._nodes import loop_time
-from dlm_client._protocol import Claim
-from dlm_client._session import Session
+from dlm_client._running import loop_time
 
 OLD = 400, {"code": "invalid_argument", "message": 'unknown field "requestId"'}
 NODE_FAILURES = [
@@ -29,44 +24,9 @@ NODE_FAILURES = [
 ]
 
 
-class World(Daemon):
-    def __init__(self):
-        super().__init__()
-        self.session, self.losses = Session(_config.load("dlm://a,b,c"), self), []
-
-    def lease(self, key="k", ttl=6, wait=math.inf, block=None, **options):
-        lease = Lease(Claim(key, ttl, wait, **options), asyncio.get_running_loop().time, block)
-        lease.on_loss = lambda: self.losses.append((round(loop_time(), 6), key, lease.loss().reason))
-        return lease
-
-    async def acquire(self, *args, **options):
-        lease = self.lease(*args, **options)
-        try:
-            await self.session.acquire(lease)
-        except BaseException:
-            await self.session.finish(lease)
-            raise
-        return lease
-
-    def fail_all(self, fault):
-        self.faults = dict.fromkeys("abc", fault)
-
-
 @pytest.fixture
 def w():
     return World()
-
-
-def virtual(test):
-    @functools.wraps(test)
-    def run(**arguments):
-        errors = []
-        with asyncio.Runner(loop_factory=VirtualLoop) as runner:
-            runner.get_loop().set_exception_handler(lambda _, context: errors.append(context))
-            runner.run(test(**arguments))
-        assert not errors
-
-    return run
 
 
 @virtual
@@ -120,9 +80,9 @@ async def test_loss_is_signalled_at_the_deadline(w, fault, options, when):
 async def test_silent_nodes_leave_time_for_the_last(w):
     lease = await w.acquire()
     w.faults = {"a": "silent", "b": "silent"}
-    await asyncio.sleep(7)
-    assert w.log("Extend") == [(2, "a", "Extend"), (3, "b", "Extend"), (4, "c", "Extend"), (6, "c", "Extend")]
-    assert lease.deadline == 12
+    await asyncio.sleep(6.5)
+    assert w.log("Extend") == [(2, "a", "Extend"), (4, "b", "Extend"), (5, "c", "Extend")]
+    assert lease.deadline == 11
 
 
 @virtual
@@ -356,18 +316,6 @@ async def test_close_does_not_hang_on_a_block(w, caller, when):
     await w.acquire(block="worker")
     await w.session.close(caller)
     assert (loop_time(), list(w.holders)) == (when, ["k"])
-
-
-@virtual
-async def test_many_waiters_keep_their_places_on_few_connections(w):
-    await w.acquire()
-    waiters = [asyncio.create_task(w.acquire()) for _ in range(400)]
-    await asyncio.sleep(4.5)
-    assert w.most_active == 128 + 16
-    assert w.log("Extend") == [(2, "a", "Extend"), (4, "a", "Extend")]
-    assert len({call.body.get("requestId") for call in w.calls if call.method == "Acquire" and call.time > 2.4}) == 400
-    await w.session.close(None)
-    await asyncio.gather(*waiters, return_exceptions=True)
 
 
 @virtual

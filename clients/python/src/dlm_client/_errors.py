@@ -42,7 +42,11 @@ class LimitError(DlmError):
 
 
 class RateLimitedError(LimitError):
-    """The client's request rate stayed above its limit."""
+    """The daemon is busy, or the client calls too often. `retry_after` is the seconds that it asked for, or 0."""
+
+    def __init__(self, message: str = "", retry_after: float = 0) -> None:
+        super().__init__(message)
+        self.retry_after = retry_after
 
 
 class QuotaExceededError(LimitError):
@@ -56,9 +60,9 @@ class UnsupportedError(DlmError):
 class UnavailableError(DlmError):
     """No node served the request. `not_applied` is true if its last attempt certainly had no effect."""
 
-    def __init__(self, message: str, not_applied: bool = False) -> None:
+    def __init__(self, message: str, not_applied: bool = False, retry_after: float = 0) -> None:
         super().__init__(message)
-        self.not_applied = not_applied
+        self.not_applied, self.retry_after = not_applied, retry_after
 
 
 class ClosedError(DlmError):

@@ -1,20 +1,27 @@
 """Resolves hosts and sends single HTTP requests. It never retries, redirects or uses a proxy."""
 
 import asyncio
+import ipaddress
+import json
 import socket
 import ssl
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import NamedTuple, Protocol
 
-import httpx
+import h11
 
 from ._config import Config, Endpoint
+from ._connection import Connection
 from ._errors import UnavailableError, UnsupportedError
-from ._protocol import Body
+from ._protocol import Body, Response
+from ._running import loop_time
 
 _MAX_IDLE = 192  # above the session's number of concurrent requests, or a crowd of waiters would keep reconnecting
+_MAX_IDLE_TIME = 30.0  # less than a NAT gateway or a proxy is likely to allow
+_HANDSHAKE_TIME = 86400.0  # asyncio needs a limit, and would count a stall of the program against it
 
 
 class Node(NamedTuple):
@@ -30,12 +37,15 @@ class Node(NamedTuple):
 
 class Transport(Protocol):
     async def resolve(self, endpoint: Endpoint) -> list[Node]: ...
-    async def post(self, node: Node, method: str, body: Body, timeout: float) -> tuple[int, bytes]: ...
-    async def close_idle(self, node: Node | None = None) -> None: ...
+    async def post(self, node: Node, method: str, body: Body, on_sent: Callable[[], None], hurry: bool) -> Response: ...
+    def close_idle(self, node: Node | None = None) -> None: ...
 
 
-class _Stream(Protocol):
-    async def aclose(self) -> None: ...
+class _Idle(NamedTuple):
+    node: Node
+    context: ssl.SSLContext | None
+    connection: Connection
+    since: float
 
 
 class Http:
@@ -43,10 +53,12 @@ class Http:
 
     def __init__(self, config: Config) -> None:
         self._config = config
-        self._idle: list[tuple[Node, ssl.SSLContext, httpx.AsyncHTTPTransport]] = []
-        self._unused_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # httpx would load the system's CAs
+        self._idle: list[_Idle] = []
+        self._credentials: tuple[str, ssl.SSLContext | None] | None = None  # as last read, unless they may be wrong
 
     async def resolve(self, endpoint: Endpoint) -> list[Node]:
+        with suppress(ValueError):
+            return [Node(str(ipaddress.IPv4Address(endpoint.host)), endpoint.port, endpoint.host)]
         result: Future[list[Node]] = Future()
         result.set_running_or_notify_cancel()
 
@@ -62,62 +74,77 @@ class Http:
         threading.Thread(target=look_up, name="dlm-resolver", daemon=True).start()
         return await asyncio.wrap_future(result)
 
-    async def post(self, node: Node, method: str, body: Body, timeout: float) -> tuple[int, bytes]:
-        config, streams, sent = self._config, list[_Stream](), False
+    async def post(self, node: Node, method: str, body: Body, on_sent: Callable[[], None], hurry: bool) -> Response:
+        """Send a request. It has no timeout; a cancellation closes its connection.
 
-        async def trace(event: str, info: Mapping[str, _Stream]) -> None:
-            nonlocal sent
-            sent = sent or event.startswith("http11.send")
-            if event == "connection.connect_tcp.complete":
-                streams.append(info["return_value"])
+        With `hurry`, the token and TLS files are read again only after a failure, because reading a file gives up the
+        GIL about ten times.
+        """
+        config = self._config
+        if hurry and self._credentials:
+            response = await self._post(node, method, body, on_sent, *self._credentials)
+            if response.status != 401:
+                return response
+        self._credentials = config.token(), config.tls() if config.tls else None
+        return await self._post(node, method, body, on_sent, *self._credentials)
 
-        headers = {"Host": str(node._replace(address=node.name))}
-        if token := config.token():
-            headers["Authorization"] = f"Bearer {token}"
-        url = f"{'https' if config.tls else 'http'}://{node}{config.path}/dlm.v1.{method}"
-        backstop = httpx.Timeout(2 * timeout).as_dict()  # older versions of anyio can swallow a cancellation
-        extensions = {"sni_hostname": config.server_name or node.name, "trace": trace, "timeout": backstop}
-        context = config.tls() if config.tls else self._unused_context
-        connection, reusable = self._take(node, context), False
+    async def _post(
+        self,
+        node: Node,
+        method: str,
+        body: Body,
+        on_sent: Callable[[], None],
+        token: str,
+        context: ssl.SSLContext | None,
+    ) -> Response:
+        headers = [("Host", str(node._replace(address=node.name))), ("Content-Type", "application/json")]
+        if token:
+            headers.append(("Authorization", f"Bearer {token}"))
+        connection = None
         try:
-            request = httpx.Request("POST", url, headers=headers, json=body, extensions=extensions)
-            async with asyncio.timeout(timeout):
-                response = await connection.handle_async_request(request)
-                content = await response.aread()
-            reusable = True
-        except TimeoutError:
-            raise UnavailableError(f"no response within {timeout:.3g}s", not_applied=not sent) from None
-        except (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError) as error:
-            raise UnavailableError(_describe(error), not_applied=not sent) from None
+            connection = self._take(node, context) or await self._connect(node, context)
+            on_sent()
+            return await connection.post(f"{self._config.path}/dlm.v1.{method}", headers, json.dumps(body).encode())
+        except (h11.ProtocolError, OSError, ValueError) as error:
+            self._credentials = None
+            self.close_idle(node)  # they may be just as dead
+            raise UnavailableError(str(error) or "the connection was closed", not_applied=not connection) from None
         finally:
-            if not reusable:
-                for stream in (connection, *streams):  # httpx leaves a socket open if its TLS handshake is cancelled
-                    await stream.aclose()
-        self._idle.append((node, context, connection))
-        if len(self._idle) > _MAX_IDLE:
-            await self._idle.pop(0)[2].aclose()
-        return response.status_code, content
+            if connection:
+                self._keep(_Idle(node, context, connection, loop_time()))
 
-    def _take(self, node: Node, context: ssl.SSLContext) -> httpx.AsyncHTTPTransport:
+    async def _connect(self, node: Node, context: ssl.SSLContext | None) -> Connection:
+        _, connection = await asyncio.get_running_loop().create_connection(
+            Connection,
+            node.address,
+            node.port,
+            ssl=context,
+            server_hostname=(self._config.server_name or node.name) if context else None,
+            ssl_handshake_timeout=_HANDSHAKE_TIME if context else None,
+        )
+        return connection
+
+    def _take(self, node: Node, context: ssl.SSLContext | None) -> Connection | None:
         for i in reversed(range(len(self._idle))):
             if self._idle[i][:2] == (node, context):
-                return self._idle.pop(i)[2]
-        return httpx.AsyncHTTPTransport(verify=context, trust_env=False, limits=httpx.Limits(keepalive_expiry=30))
+                idle = self._idle.pop(i)
+                if idle.connection.reusable and loop_time() < idle.since + _MAX_IDLE_TIME:
+                    return idle.connection
+                idle.connection.close()
+        return None
 
-    async def close_idle(self, node: Node | None = None) -> None:
-        while idle := next((idle for idle in self._idle if node in (None, idle[0])), None):
+    def _keep(self, idle: _Idle) -> None:
+        if not idle.connection.reusable:
+            idle.connection.close()
+            return
+        self._idle.append(idle)
+        if len(self._idle) > _MAX_IDLE:
+            self._idle.pop(0).connection.close()
+
+    def close_idle(self, node: Node | None = None) -> None:
+        for idle in [idle for idle in self._idle if node in (None, idle.node)]:
             self._idle.remove(idle)
-            await idle[2].aclose()
-
-
-def _describe(error: BaseException) -> str:
-    """Return the innermost cause, as httpx's own errors often have no text."""
-    text = str(error) or "the connection was closed"
-    while cause := error.__cause__ or error.__context__:
-        error = cause
-        if isinstance(error, OSError) and not isinstance(error, ssl.SSLWantReadError):
-            text = str(error) or text
-    return text
+            idle.connection.close()
 
 
 def _look_up(endpoint: Endpoint) -> list[Node]:

@@ -2,7 +2,6 @@
 
 import math
 import os
-import random
 import secrets
 import sys
 import time
@@ -27,9 +26,14 @@ def now() -> float:
     return time.monotonic()
 
 
-def backoff(failures: int) -> float:
+def backoff(failures: int, jitter: float) -> float:
     """Return the pause after consecutive failures: from 50 ms to 500 ms, less up to a half of jitter."""
-    return min(0.05 * (1 << min(failures - 1, 4)), 0.5) * (1 - random.random() / 2)
+    return min(0.05 * (1 << min(failures - 1, 4)), 0.5) * (1 - jitter / 2)
+
+
+def spread(asked: float, jitter: float) -> float:
+    """Add up to a half to the pause that a server has asked for, so that its clients do not return together."""
+    return asked * (1 + jitter / 2)
 
 
 class Lease:
@@ -48,12 +52,13 @@ class Lease:
         self.deadline = math.inf
         self.renew_at = self.batch_at = math.inf  # when a renewal is due, and from when it may join a batch
         self.span = claim.ttl  # the usable length of the latest term
+        self.failures = 0  # of renewals, in a row
         self.failure = ""  # of the latest renewal
+        self.release_failure = ""  # of the latest attempt to release or withdraw it
         self.on_loss: Callable[[], object] = lambda: None
         # A weak reference to the context manager, because an interrupt can keep its `__exit__` from running.
         self.manager: Callable[[], object] = lambda: True
         self._clock, self._pid = clock, os.getpid()
-        self._failures = 0
         self._ends: list[LossReason] = []  # the first one counts
 
     def start(self, owner: str, token: int, sent: float, term: Term) -> bool:
@@ -68,12 +73,23 @@ class Lease:
         """Apply a renewal. It never shortens the lease, and never revives one that has ended."""
         if self.remaining() > 0:
             self.deadline = max(self.deadline, self._plan(sent, term))
-            self._failures, self.failure = 0, ""
+            self.failures, self.failure = 0, ""
 
-    def renewal_failed(self, cause: str) -> None:
-        self._failures, self.failure = self._failures + 1, cause
+    def bring_forward(self, jitter: float) -> None:
+        """Renew up to a quarter of the interval early, so that clients that started together drift apart."""
+        self.renew_at -= self.span / 12 * jitter
+        self.batch_at -= self.span / 12 * jitter
+
+    def renewal_failed(self, cause: str, asked: float, jitter: float) -> None:
+        """Schedule the retry. Whatever pause a server has `asked` for, the retry comes before the deadline."""
+        self.failures, self.failure = self.failures + 1, cause
         self.batch_at = self._clock()
-        self.renew_at = self.batch_at + min(backoff(self._failures), self.span / 12)
+        pause = max(min(backoff(self.failures, jitter), self.span / 12), spread(asked, jitter))
+        self.renew_at = self.batch_at + min(pause, self.max_pause(self.batch_at))
+
+    def max_pause(self, at: float) -> float:
+        """Return the longest time from `at` to the next request. It leaves as much for that request."""
+        return max((self.deadline - at) / 2, self.span / 60)
 
     def _plan(self, sent: float, term: Term) -> float:
         """Schedule the renewal after a third of the term, and return its deadline."""

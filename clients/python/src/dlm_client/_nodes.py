@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import logging
 import math
+import random
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
@@ -11,9 +12,10 @@ from typing import TypeVar
 
 from . import _protocol as protocol
 from ._config import Config, Endpoint
-from ._errors import DlmError, InvalidError, RateLimitedError, UnauthenticatedError, UnavailableError
+from ._errors import DlmError, InvalidError, RateLimitedError, UnavailableError
 from ._http import Node, Transport
-from ._lease import backoff
+from ._lease import backoff, spread
+from ._running import RunningClock, loop_time
 
 T = TypeVar("T")
 
@@ -21,17 +23,18 @@ _log = logging.getLogger("dlm_client")
 
 RETRY_TIME = 10.0  # how long a new call tolerates an outage
 _SURVEY_GRACE = 0.25  # how long the first call waits for other nodes once one has responded
-_SURVEY_INTERVAL = 1.0
+_SURVEY_INTERVAL = 1.0  # the shortest time between two surveys, or two DNS lookups of a host
+_MAX_SLOWNESS = 5.0  # the longest response time to which the timeouts adapt
+
+
+class SilenceError(UnavailableError):
+    """No node responded for a whole timeout."""
 
 
 def warn(message: str, *args: object) -> None:
     """Log on another thread, because a handler can block, or an interrupted caller can have left it locked."""
     with suppress(RuntimeError):  # no thread can be started
         threading.Thread(target=_log.warning, args=(message, *args), name="dlm-log", daemon=True).start()
-
-
-def loop_time() -> float:
-    return asyncio.get_running_loop().time()
 
 
 class Tasks(set[asyncio.Task[object]]):
@@ -52,101 +55,192 @@ class Nodes:
     """Stays on one node until it fails, then takes the one whose last failure is the oldest."""
 
     def __init__(self, config: Config, transport: Transport) -> None:
-        self.timeout, self.surveys, self._transport = config.timeout, Tasks(), transport
-        self._nodes: dict[Endpoint, list[Node]] = {endpoint: [] for endpoint in config.endpoints}
-        self._failed: dict[Node, int] = {}
+        self.surveys, self.running = Tasks(), RunningClock()
         self.reached = False  # a daemon has responded, so the URL is right
+        self.slowness = 0.0  # the recent response time; it rises at once, and falls by a quarter with each response
+        self._least_patience, self._transport = config.timeout, transport
+        self._nodes: dict[Endpoint, list[Node]] = {endpoint: [] for endpoint in config.endpoints}
+        self._rank: dict[Node, float] = {}  # the lowest is used; the first survey gives negative ones
         self._sequence = itertools.count(1)
         self._clusters: dict[Node, str] = {}
-        self._ready, self._surveyed = asyncio.Event(), -math.inf
+        self._verified: set[Node] = set()  # they have been asked for their cluster since the last failure
+        self._ready = asyncio.Event()  # the first survey has ended
+        self._surveyed = self._resolved = -math.inf
         self._surveying: set[Endpoint] = set()
+        self._resolving: set[Endpoint] = set()
         self._unresolved: DlmError = UnavailableError("no host has been resolved yet", not_applied=True)
+
+    @property
+    def patience(self) -> float:
+        """How long a node may take before another gets the same request."""
+        return max(self._least_patience, 2 * self.slowness)
+
+    @property
+    def timeout(self) -> float:
+        """How long all nodes may be silent before a call fails."""
+        return max(RETRY_TIME, 2 * self.patience)
 
     def _all(self) -> list[Node]:
         return list(dict.fromkeys(itertools.chain(*self._nodes.values())))
 
-    async def pick(self) -> Node:
+    async def connect(self) -> None:
+        """Wait for the first survey, after which there is a node to pick."""
         if not self._ready.is_set() or not self._all():
             self._survey()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self.timeout):
-                    await self._ready.wait()
-            self._ready.set()
+            timeout = self.timeout
+            if not await self.running.wait(self._ready, timeout):
+                self._ready.set()
+                raise SilenceError(f"no node responded within {timeout:.3g}s", not_applied=True)
         if not self._all():
             raise self._unresolved.with_traceback(None)
-        return min(self._all(), key=lambda node: self._failed.get(node, 0))
+
+    def pick(self, asked: list[Node]) -> Node:
+        """Return the best of the nodes that have been sent a call least often."""
+        node = min(self._all(), key=lambda node: (asked.count(node), self._rank[node]))
+        if asked:
+            self._verified.discard(node)
+        return node
+
+    def close_idle(self, node: Node) -> None:
+        self._transport.close_idle(node)
 
     def demote(self, node: Node) -> None:
-        self._failed[node] = next(self._sequence)
-        self._survey()
+        """Make the node the last choice. No other node is contacted until a call needs one."""
+        self._rank[node] = next(self._sequence)
+        self._verified.clear()
+        if loop_time() >= self._resolved + _SURVEY_INTERVAL:
+            self._resolved = loop_time()
+            for endpoint in self._nodes.keys() - self._resolving:
+                self._resolving.add(endpoint)
+                self.surveys.start(self._resolve(endpoint))
 
-    def check_one_cluster(self) -> None:
+    async def verify(self, node: Node) -> None:
         """Refuse nodes that would each grant the same key."""
-        clusters = {cluster: node for node in self._all() if (cluster := self._clusters.get(node))}
-        if len(clusters) > 1:
+        if node not in self._verified and len(self._all()) > 1:
+            with suppress(DlmError):  # a proxy may pass only LockService; a node that is down fails the call too
+                await self._greet(node)
+            self._verified.add(node)
+            if len(self._by_cluster()) > 1:  # all of them may have been replaced
+                self._survey()
+                if self.surveys:
+                    await asyncio.wait(self.surveys)
+        if len(clusters := self._by_cluster()) > 1:
             self._survey()
             raise InvalidError(f"{' and '.join(map(str, clusters.values()))} belong to different clusters")
 
+    def _by_cluster(self) -> dict[str, Node]:
+        return {cluster: node for node in self._all() if (cluster := self._clusters.get(node))}
+
     def _survey(self) -> None:
-        """Resolve the hosts again in the background, and ask each node for its cluster."""
+        """Resolve the hosts in the background, and ask each node for its cluster."""
         if loop_time() >= self._surveyed + _SURVEY_INTERVAL:
             self._surveyed = loop_time()
+            if not self._surveying and not self._ready.is_set():
+                self.surveys.start(self._ask_again())
             for endpoint in [endpoint for endpoint in self._nodes if endpoint not in self._surveying]:
                 self._surveying.add(endpoint)
                 self.surveys.start(self._survey_endpoint(endpoint))
 
     async def _survey_endpoint(self, endpoint: Endpoint) -> None:
         try:
-            nodes = self._nodes[endpoint] = await self._transport.resolve(endpoint)
-            if len(self._nodes) > 1 or len(nodes) > 1:
-                await asyncio.gather(*map(self._greet, nodes))
-        except DlmError as error:
-            self._unresolved = error
+            await self._resolve(endpoint)
+            if len(self._nodes) > 1 or len(self._all()) > 1:
+                await asyncio.gather(*map(self._probe, self._nodes[endpoint]))
         finally:
             self._surveying.remove(endpoint)
             if not self._surveying:
                 self._ready.set()
 
-    async def _greet(self, node: Node) -> None:
-        new = node not in self._failed
-        rank = self._failed.setdefault(node, next(self._sequence))  # a node is not preferred until it has responded
-        with suppress(DlmError):
-            response = await self._transport.post(node, "DriverService/Info", {}, self.timeout)
-            self._clusters[node] = protocol.cluster_id(protocol.decode(*response))
-            if new and self._failed[node] == rank and not self._ready.is_set():
-                self._failed[node] = 0
-            asyncio.get_running_loop().call_later(_SURVEY_GRACE, self._ready.set)
+    async def _ask_again(self) -> None:
+        """Repeat a request of the first survey while all nodes are silent, in case the network has dropped them."""
+        for turn in itertools.count():
+            if await self.running.wait(self._ready, self.patience * (1 << turn)):
+                return
+            if len(nodes := self._all()) > 1:
+                self.surveys.start(self._probe(nodes[turn % len(nodes)]))
 
-    async def call(
-        self, node: Node, method: str, body: protocol.Body, parse: Callable[[protocol.Body], T], wait: float = 0
-    ) -> T:
-        """Send one request, to which the node may take `wait` longer than the timeout to respond."""
+    async def _resolve(self, endpoint: Endpoint) -> None:
         try:
-            response = await self._transport.post(node, f"LockService/{method}", body, wait + self.timeout)
-            result = parse(protocol.decode(*response))
+            nodes = await self._transport.resolve(endpoint)
         except DlmError as error:
-            if type(error) is not UnavailableError:
-                self.reached = True
-            if isinstance(error, UnavailableError | UnauthenticatedError | protocol.OldNodeError):
-                error.args = (f"{node}: {error}",)
-                self.demote(node)
-                await self._transport.close_idle(node)  # they may be just as dead
+            self._unresolved = error  # the last addresses stay in use
+            return
+        finally:
+            self._resolving.discard(endpoint)
+        self._nodes[endpoint] = nodes
+        for node in nodes:
+            self._rank.setdefault(node, next(self._sequence))  # a node is not preferred until it has responded
+
+    async def _probe(self, node: Node) -> None:
+        with suppress(DlmError, TimeoutError):
+            async with self.running.timeout(2 * self.timeout):
+                merit = await self._greet(node)
+            if not self._ready.is_set():
+                # The order is random, so that the clients of a failed node spread over the others.
+                self._rank[node] = random.random() - 1 - merit
+                self.running.timer(_SURVEY_GRACE, self._ready.set)
+
+    async def _greet(self, node: Node) -> int:
+        self._clusters[node], merit = await self.post(node, "DriverService/Info", {}, protocol.node_info)
+        self._verified.add(node)
+        return merit
+
+    async def post(
+        self,
+        node: Node,
+        method: str,
+        body: protocol.Body,
+        parse: Callable[[protocol.Body], T],
+        wait: float = 0,
+        on_sent: Callable[[], None] = lambda: None,
+    ) -> T:
+        """Send one request, for which the daemon may `wait`."""
+        began = self.running.now()
+        response = await self._transport.post(node, method, body, on_sent, self.running.stalling)
+        self.slowness = max(min(self.running.now() - began - wait, _MAX_SLOWNESS), self.slowness * 3 / 4)
+        try:
+            result = parse(protocol.decode(response))
+        except DlmError as error:
+            self.reached |= type(error) is not UnavailableError
             raise
         self.reached = True
         return result
 
-    async def retry(self, attempt: Callable[[], Awaitable[T]], until: float) -> T:
-        """Repeat an attempt until it is served, or until the given time has passed and each node has failed."""
-        failures = old = 0
+    def asked_pause(self, error: Exception, failures: int) -> float:
+        """Return the pause that a server has asked for. A node that fails cannot speak for those not yet tried."""
+        if isinstance(error, RateLimitedError) or (
+            isinstance(error, UnavailableError) and failures >= len(self._all())
+        ):
+            return error.retry_after
+        return 0
+
+    async def retry(
+        self,
+        attempt: Callable[[], Awaitable[T]],
+        budget: Callable[[], float],
+        max_pause: Callable[[float], float] = lambda _: math.inf,
+        end: float = math.inf,
+    ) -> T:
+        """Repeat an attempt until it is served.
+
+        Give up when each node has failed, and either `budget()` of running time is spent or the time is `end`.
+        `max_pause` limits a pause that begins at the given time, whatever a server asks for.
+        """
+        began, failures, old = self.running.now(), 0, 0
         while True:
             try:
                 return await attempt()
             except (UnavailableError, RateLimitedError, protocol.OldNodeError) as error:
-                failures, count = failures + 1, max(len(self._all()), 1)
+                count, busy = max(len(self._all()), 1), isinstance(error, RateLimitedError)
+                # Silence has been hedged to the other nodes, and a busy node is not left.
+                failures += count if busy or isinstance(error, SilenceError) else 1
                 old = old + 1 if isinstance(error, protocol.OldNodeError) else 0
-                if old >= count or (failures >= count and loop_time() >= until):
+                now, left = loop_time(), began + budget() - self.running.now()
+                longest = min(max_pause(now), max(end - now, 0))
+                asked = min(self.asked_pause(error, failures), longest)
+                if old >= count or (failures >= count and (asked >= left or now >= end)):
                     raise
-                if failures == 10 * count:
+                if failures % (20 * count) == 10 * count:
                     warn("retrying: %s", error)
-                if failures % count == 0 or isinstance(error, RateLimitedError):
-                    await asyncio.sleep(min(backoff(math.ceil(failures / count)), max(until - loop_time(), 0)))
+                pause = backoff(failures // count, random.random()) if busy or failures % count == 0 else 0
+                await asyncio.sleep(min(max(pause, spread(asked, random.random())), longest, max(left, 0)))

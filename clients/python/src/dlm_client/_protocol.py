@@ -3,9 +3,12 @@
 import json
 import math
 import re
+import time
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
-from typing import TypeVar
+from email.utils import mktime_tz, parsedate_tz
+from typing import NamedTuple, TypeVar
 
 from . import _errors as errors
 
@@ -18,9 +21,14 @@ _REFUSALS: dict[str, type[errors.DlmError]] = {
     "REASON_UNSUPPORTED": errors.UnsupportedError,
     "REASON_UNAUTHENTICATED": errors.UnauthenticatedError,
     "REASON_PERMISSION_DENIED": errors.PermissionDeniedError,
-    "REASON_RATE_LIMITED": errors.RateLimitedError,
     "REASON_QUOTA_EXCEEDED": errors.QuotaExceededError,
 }
+
+
+class Response(NamedTuple):
+    status: int
+    content: bytes
+    retry_after: str = ""  # the header
 
 
 class OldNodeError(errors.UnsupportedError):
@@ -112,9 +120,12 @@ class Claim:
     def withdraw(self, request_id: str) -> Body:
         return {"key": self.key, "requestId": request_id, "label": self.label}
 
-    def acquire(self, request_id: str, wait: float) -> Body:
-        options = {"ttl": f"{self.ttl:.3f}s", "wait": f"{wait:.3f}s", "permits": self.permits}
+    def try_lock(self, request_id: str) -> Body:
+        options = {"ttl": f"{self.ttl:.3f}s", "permits": self.permits}
         return {**self.withdraw(request_id), **options, "mode": "MODE_SHARED" if self.shared else "MODE_EXCLUSIVE"}
+
+    def acquire(self, request_id: str, wait: float) -> Body:
+        return {**self.try_lock(request_id), "wait": f"{wait:.3f}s"}
 
     def release(self, owner: str, token: int) -> Body:
         return {"key": self.key, "owner": owner, "token": str(token)}
@@ -129,10 +140,11 @@ def check_text(name: str, text: str, least: int, most: int) -> str:
     return text
 
 
-def decode(status: int, content: bytes) -> Body:
+def decode(response: Response) -> Body:
     """Return the body of a successful response, or raise the error that the response reports."""
+    status, retry_after = response.status, _header_seconds(response.retry_after)
     try:
-        body = json.loads(content)
+        body = json.loads(response.content)
     except ValueError:
         body = None
     if isinstance(body, dict):
@@ -140,16 +152,37 @@ def decode(status: int, content: bytes) -> Body:
             return body
         for detail in _objects(body, "details"):
             if detail.get("type") == "dlm.v1.Error":
-                raise _error(_field(detail, "debug", {}))
+                raise _error(_field(detail, "debug", {}), retry_after)
         if body.get("code") == "invalid_argument":
             if "unknown field" in _field(body, "message", ""):
                 raise OldNodeError("the daemon is too old for this client; upgrade it")
             raise errors.InvalidError(_message(body))
+    if status == 429:
+        raise _busy("HTTP 429", retry_after)
     hint = "; if the port uses TLS, write dlms://" if status == 400 else ""
-    raise errors.UnavailableError(f"a proxy or another server responded instead of the daemon: HTTP {status}{hint}")
+    message = f"a proxy or another server responded instead of the daemon: HTTP {status}{hint}"
+    raise errors.UnavailableError(message, retry_after=retry_after)
 
 
-def _error(detail: Body) -> errors.DlmError:
+def _header_seconds(header: str) -> float:
+    """Return the pause that a Retry-After header asks for. It has seconds or a date."""
+    if re.fullmatch("[0-9]{1,9}", header):
+        return int(header)
+    with suppress(ValueError, OverflowError):
+        if date := parsedate_tz(header):
+            return max(mktime_tz(date) - time.time(), 0)
+    return 0
+
+
+def _busy(why: str, retry_after: float) -> errors.RateLimitedError:
+    """The daemon's own message may already say that it is busy, and when to return."""
+    what = why if "busy" in why else f"the daemon is busy: {why}"
+    when = f"; retry after {round(retry_after, 3):g}s" if retry_after else "; retry later"
+    return errors.RateLimitedError(what if "retry after" in why else what + when, retry_after)
+
+
+def _error(detail: Body, header: float = 0) -> errors.DlmError:
+    retry_after = max(_seconds(detail, "retryAfter"), 0) or header
     reason, message = _field(detail, "reason", ""), _message(detail)
     if reason == "REASON_HELD":
         held: Body = _field(detail, "held", {})
@@ -161,9 +194,11 @@ def _error(detail: Body) -> errors.DlmError:
     if reason == "REASON_LOST":
         lost: Body = _field(detail, "lost", {})
         return errors.LostError(message, reason="taken" if lost.get("reason") == "taken" else "gone")
+    if reason == "REASON_RATE_LIMITED":
+        return _busy(message, retry_after)
     if reason in _REFUSALS:
         return _REFUSALS[reason](message)
-    return NodeUnavailableError(message, _field(detail, "notApplied", False))
+    return NodeUnavailableError(message, _field(detail, "notApplied", False), retry_after)
 
 
 def term(body: Body) -> Term:
@@ -180,10 +215,15 @@ def grant(body: Body) -> tuple[str, int, Term]:
 
 
 def renewals(body: Body, count: int) -> list[Term | errors.DlmError]:
+    """Raise if the node could renew none of the locks for now, because another node may still succeed."""
     results = _objects(body, "results")
     if len(results) != count:
         raise _malformed("results")
-    return [_error(_field(result, "error", {})) if "error" in result else term(result) for result in results]
+    terms = [_error(_field(result, "error", {})) if "error" in result else term(result) for result in results]
+    passing = [term for term in terms if isinstance(term, errors.UnavailableError | errors.RateLimitedError)]
+    if passing and len(passing) == count:
+        raise passing[0]
+    return terms
 
 
 def key_info(body: Body) -> KeyInfo:
@@ -196,8 +236,9 @@ def page(body: Body) -> tuple[list[KeyInfo], str]:
     return [_key_info(lock) for lock in _objects(body, "locks")], _field(body, "nextAfter", "")
 
 
-def cluster_id(body: Body) -> str:
-    return _field(body, "clusterId", "")
+def node_info(body: Body) -> tuple[str, int]:
+    """Return a node's cluster, and how much it is to be preferred: 0 if it cannot serve, 2 for the leader."""
+    return _field(body, "clusterId", ""), _field(body, "available", False) + _field(body, "leader", False)
 
 
 def leader(info: KeyInfo) -> Leader | None:

@@ -11,6 +11,7 @@ import selectors
 import socket
 import sys
 import threading
+import time
 import weakref
 from collections import deque
 from collections.abc import Callable, Coroutine
@@ -25,6 +26,7 @@ T = TypeVar("T")
 
 _LINGER = 30.0  # how long an unused thread and its connections are kept
 _MAX_SLEEP = 0.25  # the selector's timeout does not count the time that the machine is suspended
+_POLL_INTERVAL = 0.001  # the CPU time for which a busy loop does not poll its sockets
 
 # A forked child would share an epoll or kqueue instance with its parent.
 if sys.platform == "win32":
@@ -37,12 +39,17 @@ class _Selector(_PrivateSelector):
     def __init__(self) -> None:
         super().__init__()
         self.busy = threading.RLock()  # held by the loop's thread, except while it sleeps
+        self._polled = 0.0
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        # Each poll gives up the GIL, which a program that is in a long C call keeps for seconds.
+        if timeout == 0 and time.thread_time() < self._polled + _POLL_INTERVAL:
+            return []
         self.busy.release()
         try:
             return super().select(_MAX_SLEEP if timeout is None else min(timeout, _MAX_SLEEP))
         finally:
+            self._polled = time.thread_time()
             if not self.busy.acquire(timeout=1):  # a fork was interrupted
                 self.busy = threading.RLock()
                 self.busy.acquire()
@@ -150,7 +157,7 @@ class Runner:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_LINGER):
                     await loop.session.closed.wait()
-            await loop.session.transport.close_idle()
+            loop.session.transport.close_idle()
         worker.loop, self._reached = None, loop.session.nodes.reached
 
 

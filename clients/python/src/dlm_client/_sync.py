@@ -26,9 +26,11 @@ _MAX_BLOCK = 0.25
 def _result(job: Job[T]) -> T:
     done: queue.SimpleQueue[None] = queue.SimpleQueue()
     job.on_done = partial(done.put, None)
+    # Other threads sleep, so that they do not compete with the background thread for the GIL.
+    timeout = _MAX_BLOCK if threading.current_thread() is threading.main_thread() else None
     while not job.result:
         with suppress(queue.Empty):
-            done.get(timeout=_MAX_BLOCK)
+            done.get(timeout=timeout)
     return job.result()
 
 
