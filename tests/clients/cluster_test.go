@@ -62,7 +62,7 @@ func startSecureCluster(t *testing.T) *cluster {
 		must(t, node.Start())
 		t.Cleanup(func() { _ = node.Wait() }) // it has been killed
 	}
-	return connect(t, nil, string(regexp.MustCompile(`dlms://[^']*`).Find(output))+"&"+patient)
+	return connect(t, nil, string(regexp.MustCompile(`dlms://[^']*`).Find(output)))
 }
 
 // connect waits until the cluster has a leader.
@@ -80,15 +80,9 @@ func connect(t *testing.T, nodes []*servers.DLM, url string) *cluster {
 	return c
 }
 
-// patient is a URL parameter that keeps a busy node from counting as silent.
-const patient = "timeout=30s"
-
-// defaultURL leaves the client's timeout at its default, for scenarios that depend on it.
-func defaultURL(addrs []string) string {
+func urlOf(addrs []string) string {
 	return "dlm://" + strings.Join(addrs, ",") + "?token=" + appToken
 }
-
-func urlOf(addrs []string) string { return defaultURL(addrs) + "&" + patient }
 
 func killLeader(t *testing.T, c *cluster) { c.nodes[servers.DLMLeader(t, c.nodes)].Kill() }
 

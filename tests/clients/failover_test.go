@@ -15,16 +15,13 @@ func surviveSilentNode(s *scene) { survive(s, 0, (*servers.Proxy).Blackhole) }
 // survive requires a holder to keep its lock, and waiters their order, through a fault.
 // Until then, the client reaches only one node.
 func survive(s *scene, node int, fault func(toNode *servers.Proxy)) {
-	var proxies []*servers.Proxy
-	var addrs []string
-	for i, n := range s.nodes {
-		proxy := servers.StartProxy(s, n.Addr())
+	c, proxies := s.openProxied()
+	for i, proxy := range proxies {
 		if i != node {
 			proxy.Refuse()
 		}
-		proxies, addrs = append(proxies, proxy), append(addrs, proxy.Addr())
 	}
-	c, key := s.open(defaultURL(addrs)), s.key("k")
+	key := s.key("k")
 	holder := c.hold(agent.Request{Key: key, TTL: renewedTTL})
 	q := s.enqueue(c, key, "first", "second", "third")
 	for _, proxy := range proxies {

@@ -16,8 +16,8 @@ type exchange struct {
 	method, authorization string
 	status                int
 	request               struct {
-		Key   string
-		Locks []struct{ Key string }
+		Key, RequestID, Wait string
+		Locks                []struct{ Key string }
 	}
 	response struct {
 		Token int64 `json:",string"`
@@ -32,14 +32,15 @@ func (e exchange) extends() bool { return e.method == "Extend" && e.status == ht
 
 func (e exchange) releases() bool { return e.method == "Release" && e.status == http.StatusOK }
 
-// gateway is an HTTP proxy for each node. It records calls, and can lose their responses.
-// It also limits a page of List to one key.
+// gateway is an HTTP proxy for each node. It records calls, and can throttle them or lose
+// their responses. It also limits a page of List to one key.
 type gateway struct {
 	addrs     []string
 	transport http.Transport
 
 	mu            sync.Mutex
 	lose          func(exchange) bool
+	throttle      []string // methods
 	seen, dropped []exchange
 }
 
@@ -65,6 +66,11 @@ func (g *gateway) forward(w http.ResponseWriter, r *http.Request, node string) b
 		return false
 	}
 	method := path.Base(r.URL.Path)
+	if g.throttles(method) {
+		w.Header().Set("Retry-After", "600")
+		w.WriteHeader(http.StatusTooManyRequests)
+		return true
+	}
 	if method == "List" {
 		request = withLimitOfOne(request)
 	}
@@ -107,6 +113,25 @@ func (g *gateway) admit(e exchange) bool {
 	}
 	g.seen = append(g.seen, e)
 	return true
+}
+
+func (g *gateway) throttles(method string) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	i := slices.Index(g.throttle, method)
+	if i >= 0 {
+		g.throttle = slices.Delete(g.throttle, i, i+1)
+	}
+	return i >= 0
+}
+
+// throttleFirst refuses the next call of each method for ten minutes. It returns the
+// methods that were still to be refused.
+func (g *gateway) throttleFirst(methods ...string) (left []string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	left, g.throttle = g.throttle, methods
+	return left
 }
 
 // loseAll loses the responses that match. The function is never called concurrently.

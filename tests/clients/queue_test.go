@@ -86,8 +86,7 @@ func waitThroughNginx(s *scene, timeout time.Duration) string {
 	return string(log)
 }
 
-// abandonedWaits looks at the queue as soon as the calls have returned, long before
-// their tickets would lapse.
+// abandonedWaits requires that waiters withdraw, and do not leave their tickets to lapse.
 func abandonedWaits(s *scene) {
 	c, key := s.open(s.url), s.key("k")
 	holder := s.goLock(key, nil)
@@ -96,14 +95,17 @@ func abandonedWaits(s *scene) {
 	s.wantNoWaiters(key)
 
 	if s.language != agent.Python { // a synchronous call has no other end than its wait
+		g := s.startGateway()
+		c = s.open(urlOf(g.addrs))
 		waiter := c.acquire(agent.Request{Key: key, Label: "canceled"})
 		s.awaitQueue(key, "canceled")
 		c.send(agent.Request{Op: "cancel", Target: waiter.ID}).want(agent.OK)
 		waiter.want(agent.Canceled)
-		s.wantNoWaiters(key)
+		s.awaitWithdrawal(g)
+		s.awaitQueue(key) // a poll can overtake the first withdrawal, but not the second
 	}
 	s.goRelease(holder)
-	s.wantHolders(key)
+	s.awaitFree(key)
 }
 
 func (s *scene) wantNoWaiters(key string) {

@@ -1,6 +1,7 @@
 package clients_test
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -50,13 +51,18 @@ func noResponseToTry(s *scene) {
 	g, key := s.startGateway(), s.key("k")
 	g.loseAll(exchange.grants)
 	s.open(urlOf(g.addrs)).acquire(agent.Request{Key: key, Try: true}).want(agent.Unavailable)
+	s.awaitWithdrawal(g)
+	s.awaitFree(key)
+}
+
+func (s *scene) awaitWithdrawal(g *gateway) {
+	s.Helper()
 	s.until(func() error {
 		if delivered, _ := g.take(); !slices.ContainsFunc(delivered, exchange.releases) {
-			return fmt.Errorf("the request for %s was not withdrawn", key)
+			return errors.New("the request was not withdrawn")
 		}
 		return nil
 	})
-	s.until(func() error { return s.checkHolders(key) })
 }
 
 func lostRenewal(s *scene) {

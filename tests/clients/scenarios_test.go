@@ -16,17 +16,24 @@ import (
 type scenario struct {
 	name string
 	run  func(*scene)
+	// idle marks a long scenario that mostly sleeps. It starts at once.
+	idle bool
 	// start, if set, gives the scenario its own cluster.
 	start func(*testing.T) *cluster
 	// fault, if set, runs once, when all languages have called [scene.awaitFault].
 	fault func(*testing.T, *cluster)
 }
 
-// maxRunning limits the scenarios that run at a time. Each has three scenes, and all share one
-// process for each language, which must get to its renewals.
+// maxRunning limits the other scenarios that run at a time. Each has three scenes, and all share
+// one process for each language, which must get to its renewals.
 const maxRunning = 6
 
 var scenarios = []scenario{
+	{name: "all defaults", run: allDefaults, idle: true},
+	{name: "stalled program", run: stalledProgram, idle: true, start: startSecureCluster},
+	{name: "slow responses", run: slowResponses, idle: true},
+	{name: "stalled cluster", run: stalledCluster, idle: true},
+	{name: "throttled", run: throttled, idle: true},
 	{name: "leader killed", run: surviveClusterFault, start: startCluster, fault: killLeader},
 	{name: "all nodes restarted", run: surviveClusterFault, start: startCluster, fault: restartAll},
 	{name: "silent node", run: surviveSilentNode},
@@ -34,6 +41,7 @@ var scenarios = []scenario{
 	{name: "killed waiter", run: killedWaiter},
 	{name: "wait behind nginx", run: waitBehindNginx},
 	{name: "wait behind nginx that cuts each call", run: waitBehindImpatientNginx},
+	{name: "many waiters", run: manyWaiters},
 	{name: "many locks", run: manyLocks},
 	{name: "no response to a try", run: noResponseToTry},
 	{name: "lost response to a renewal", run: lostRenewal},
@@ -68,18 +76,25 @@ func TestScenarios(t *testing.T) {
 	}
 	shared := startSharedCluster(t)
 	running := make(chan struct{}, maxRunning)
+	var all sync.WaitGroup // not t.Parallel: the idle scenarios would use up -parallel
 	for _, sc := range scenarios {
-		t.Run(sc.name, func(t *testing.T) {
-			t.Parallel()
+		if !sc.idle {
 			running <- struct{}{}
-			defer func() { <-running }()
-			c := shared
-			if sc.start != nil {
-				c = sc.start(t)
+		}
+		all.Go(func() {
+			t.Run(sc.name, func(t *testing.T) {
+				c := shared
+				if sc.start != nil {
+					c = sc.start(t)
+				}
+				sc.play(t, c, agents)
+			})
+			if !sc.idle {
+				<-running
 			}
-			sc.play(t, c, agents)
 		})
 	}
+	all.Wait()
 }
 
 // play uses goroutines, because -parallel could keep one language from reaching the fault.

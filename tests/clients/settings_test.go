@@ -14,7 +14,7 @@ import (
 
 // bareURL is the shared cluster's URL without credentials.
 func (s *scene) bareURL() string {
-	return "dlm://" + strings.Join(servers.DLMAddrs(s.nodes), ",") + "?" + patient
+	return "dlm://" + strings.Join(servers.DLMAddrs(s.nodes), ",")
 }
 
 // wantWorking takes and releases a lock.
@@ -28,7 +28,7 @@ func (s *scene) wantWorking(c *client) {
 func refusals(s *scene) {
 	key := s.key("k")
 	for query, want := range map[string]agent.ErrorKind{
-		"": agent.Unauthenticated, "&token=wrong": agent.Unauthenticated, "&token=" + readerToken: agent.Denied,
+		"": agent.Unauthenticated, "?token=wrong": agent.Unauthenticated, "?token=" + readerToken: agent.Denied,
 	} {
 		s.open(s.bareURL() + query).acquire(agent.Request{Key: key}).want(want)
 	}
@@ -53,7 +53,7 @@ func environment(s *scene) {
 	} {
 		a := startAgent(s.T, s.language, env...)
 		s.wantWorking(s.openOn(a, ""))
-		s.openOn(a, s.bareURL()+"&token="+readerToken).acquire(agent.Request{Key: s.key("k")}).want(agent.Denied) // the URL wins
+		s.openOn(a, s.bareURL()+"?token="+readerToken).acquire(agent.Request{Key: s.key("k")}).want(agent.Denied) // the URL wins
 		a.Kill()
 	}
 }
@@ -61,7 +61,7 @@ func environment(s *scene) {
 func rotatedToken(s *scene) {
 	g, file := s.startGateway(), daemontest.File(s, "wrong")
 	write := func(token string) { must(s, os.WriteFile(file, []byte(token), 0o600)) }
-	c := s.open("dlm://" + strings.Join(g.addrs, ",") + "?" + patient + "&token_file=" + file)
+	c := s.open("dlm://" + strings.Join(g.addrs, ",") + "?token_file=" + file)
 	c.acquire(agent.Request{Key: s.key("k")}).want(agent.Unauthenticated)
 	write(appToken)
 	lock := c.hold(agent.Request{Key: s.key("k"), TTL: renewedTTL})
@@ -81,7 +81,7 @@ func rotatedToken(s *scene) {
 // rotatedCertificates replaces the CA and the certificates of both sides under a holder.
 func rotatedCertificates(s *scene) {
 	front := servers.StartTLSFront(s, s.nodes[0].Addr())
-	c := s.open("dlms://" + front.Addr() + "?token=" + appToken + "&" + patient + "&" + front.Params())
+	c := s.open("dlms://" + front.Addr() + "?token=" + appToken + "&" + front.Params())
 	lock := c.hold(agent.Request{Key: s.key("k"), TTL: renewedTTL})
 	long := c.hold(agent.Request{Key: s.key("long")})
 	front.Rotate()

@@ -20,6 +20,10 @@
 //	get       Client, Key                                 KeyInfo
 //	list      Client, Prefix                              Keys
 //	leader    Client, Key                                 Leader, Token
+//	stall     Wait
+//
+// After a stall, the agent blocks in steps of Wait until it exits. Node.js blocks its
+// event loop. Python holds the GIL in a C call, under asyncio on the event loop.
 //
 // The agent answers a check before it yields to the client's timers. When the client
 // signals a loss, the agent writes {"event":"lost","lock":ID,"reason":REASON}.
