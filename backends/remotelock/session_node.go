@@ -13,6 +13,7 @@ import (
 	"net/url"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"connectrpc.com/connect"
@@ -74,8 +75,9 @@ type node struct {
 // is not available.
 func dial(ctx context.Context, t target, opts *settings) (*node, error) {
 	n, config := newNode(t, opts), opts.tlsFor(t)
+	start := time.Now()
 	conn, err := dialHTTP2(ctx, t.addr, config, opts)
-	if refusedByGate(err) {
+	if refusedByGate(err, time.Since(start)) {
 		return nil, &driver.UnreachableError{Err: fmt.Errorf("%w (%w)", errBusy, err)}
 	}
 	if err != nil {
@@ -102,14 +104,11 @@ func dial(ctx context.Context, t target, opts *settings) (*node, error) {
 
 var errBusy = errors.New("the node is busy with other connections; try again in a second")
 
-// refusedByGate reports whether err is the TLS alert with which a node sheds handshakes.
-// Package tls does not export the type of a received alert.
-func refusedByGate(err error) bool {
-	op, ok := errors.AsType[*net.OpError](err)
-	return ok && op.Op == "remote error" && op.Err.Error() == tls.AlertError(alertInternalError).Error()
+// refusedByGate reports whether a dial failed as it does when a node sheds handshakes: the
+// connection is closed after a wait. A node at max-connections closes it at once.
+func refusedByGate(err error, took time.Duration) bool {
+	return took >= apiconv.HandshakeWait && (errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET))
 }
-
-const alertInternalError = 80
 
 func newNode(t target, opts *settings) *node {
 	_, port, _ := net.SplitHostPort(t.addr)

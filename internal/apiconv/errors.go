@@ -105,6 +105,10 @@ type busyError struct {
 func (e *busyError) Unwrap() error             { return e.error }
 func (e *busyError) RetryAfter() time.Duration { return e.retryAfter }
 
+// HandshakeWait is how long a TLS connection waits for its turn before a busy node closes
+// it. Its client then still has time to try another node.
+const HandshakeWait = 500 * time.Millisecond
+
 // maxRetryAfter bounds the pause that a server can impose.
 const maxRetryAfter = time.Minute
 

@@ -1,6 +1,7 @@
 """Real sockets, against a server on the loopback interface."""
 
 import asyncio
+import contextlib
 import http.server
 import os
 import selectors
@@ -90,6 +91,21 @@ def test_path_token_rotation_and_no_proxy(server, monkeypatch, tmp_path):
     path = "/sub/dlm.v1.LockService/Get"
     assert [(r.path, r.headers["Authorization"]) for r in server.seen] == [(path, "Bearer old"), (path, "Bearer new")]
     assert server.seen[0].port == server.seen[1].port
+
+
+def test_closed_handshake_says_busy():
+    def refuse():
+        with contextlib.suppress(OSError):
+            while True:
+                with listener.accept()[0] as connection:
+                    connection.recv(65536)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=refuse, daemon=True).start()
+        url = f"dlms://127.0.0.1:{listener.getsockname()[1]}?insecure=true&timeout=1m"
+        with dlm.Client(url) as client, pytest.raises(dlm.UnavailableError, match="the node is busy"):
+            client.get("k")
+        listener.shutdown(socket.SHUT_RDWR)
 
 
 def test_tls_files_are_read_again(server, certs, tmp_path):

@@ -132,6 +132,9 @@ function classify(error: unknown, socket: Socket | null): Failure {
       true,
     );
   }
+  if (code === "ECONNRESET" && socket && "authorized" in socket && !socket.authorized) {
+    return new Failure(new UnavailableError(`${messageOf(error)}; the node is busy, or at max-connections`), "node", true);
+  }
   // This process has no descriptors or ports left, which is not the node's fault.
   const local = ["EMFILE", "ENFILE"].includes(code);
   return new Failure(new UnavailableError(messageOf(error)), local ? "busy" : "node", !local && code !== "ECONNREFUSED");

@@ -7,7 +7,7 @@ import { once } from "node:events";
 import { copyFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import * as http from "node:http";
 import * as https from "node:https";
-import type { AddressInfo } from "node:net";
+import { type AddressInfo, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { json } from "node:stream/consumers";
@@ -121,6 +121,14 @@ function certificate(name: string): { cert: Buffer; key: Buffer } {
   execFileSync("openssl", [...args.split(" "), "-out", cert, "-keyout", key], { stdio: "pipe" });
   return { cert: readFileSync(cert), key: readFileSync(key) };
 }
+
+test("a closed handshake says that the node is busy", async (t) => {
+  const server = createServer((socket) => socket.once("data", () => socket.destroy()));
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  t.after(() => server.close());
+  await using client = new Client(`dlms://127.0.0.1:${(server.address() as AddressInfo).port}?insecure=true`);
+  await assert.rejects(client.list(), /UnavailableError.*the node is busy/);
+});
 
 test("TLS verifies the server, and follows rotated files", async (t) => {
   const [first, second, alice, bob] = [certificate("node"), certificate("next"), certificate("alice"), certificate("bob")];

@@ -15,12 +15,11 @@ import (
 	"time"
 
 	"golang.org/x/time/rate"
+
+	"github.com/go-dlm/dlm/internal/apiconv"
 )
 
 const (
-	// handshakeWait is how long a connection waits for its turn. Its client then still has
-	// time to try another node.
-	handshakeWait = 500 * time.Millisecond
 	// maxProbers bounds the addresses that are remembered as sources of health probes.
 	maxProbers = 16
 	// probesPerSecond bounds the handshakes of those addresses that skip the queue.
@@ -54,7 +53,6 @@ func newHandshakeGate(onRefusal func()) *handshakeGate {
 }
 
 // wrapConfig returns a configuration whose handshakes on a gatedListener pass the gate.
-// A refused client gets the TLS alert "internal error".
 func (g *handshakeGate) wrapConfig(config *tls.Config) *tls.Config {
 	if config == nil {
 		return nil
@@ -64,6 +62,7 @@ func (g *handshakeGate) wrapConfig(config *tls.Config) *tls.Config {
 		if conn, ok := hello.Conn.(*gatedConn); ok && !g.isProbe(conn) {
 			if !g.enter() {
 				g.onRefusal()
+				conn.Close() // clients take a TLS alert for a wrong setup, and would not retry
 				return nil, errHandshakeBusy
 			}
 			conn.gate.Store(g)
@@ -89,7 +88,7 @@ func (g *handshakeGate) enter() bool {
 	g.mu.Unlock()
 	select {
 	case <-turn:
-	case <-time.After(handshakeWait):
+	case <-time.After(apiconv.HandshakeWait):
 		if g.withdraw(turn) {
 			return false
 		}

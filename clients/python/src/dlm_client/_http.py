@@ -108,7 +108,10 @@ class Http:
         except (h11.ProtocolError, OSError, ValueError) as error:
             self._credentials = None
             self.close_idle(node)  # they may be just as dead
-            raise UnavailableError(str(error) or "the connection was closed", not_applied=not connection) from None
+            message = str(error) or "the connection was closed"
+            if context and not connection and isinstance(error, ConnectionResetError):
+                message += " during the TLS handshake; the node is busy, or at max-connections"
+            raise UnavailableError(message, not_applied=not connection) from None
         finally:
             if connection:
                 self._keep(_Idle(node, context, connection, loop_time()))
