@@ -19,6 +19,7 @@ import (
 	"github.com/go-dlm/dlm/tests/chaos/deploy"
 	"github.com/go-dlm/dlm/tests/chaos/fault"
 	"github.com/go-dlm/dlm/tests/chaos/network"
+	"github.com/go-dlm/dlm/tests/clients/agent"
 )
 
 const (
@@ -63,13 +64,20 @@ func runJob(ctx context.Context, encoded string) error {
 		return err
 	}
 	fmt.Println("started") // for the supervisor
-	history, err := r.record(ctx, target)
-	return saveResult(j.Dir, r, history, err)
+	bystanders, err := r.inject(ctx, target)
+	return saveResult(j.Dir, r, target.Workload.History(), bystanders, err)
 }
 
 // start starts the servers and the clients.
 func (r run) start(ctx context.Context, env *deploy.Env) (fault.Target, error) {
 	target := fault.Target{Env: env, Store: r.store}
+	target.Command = func(language agent.Language, host network.Host) *exec.Cmd {
+		cmd := exec.Command(self)
+		cmd.Env = append(os.Environ(), languageVariable+"="+string(language))
+		cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+		cmd.Err = env.Network.Attach(cmd, host)
+		return cmd
+	}
 	err := deploy.Retry(func() {
 		env.Close() // what an earlier attempt left
 		target.Deployment = r.store.Start(env)
@@ -91,35 +99,35 @@ func (r run) start(ctx context.Context, env *deploy.Env) (fault.Target, error) {
 		Store: r.Store, Seed: r.Seed, Clients: fault.Clients, TTL: deploy.TTL, Rate: rate, ProbeRate: probeRate,
 		URL: func(client int) string { return urls[client%len(urls)] },
 		Command: func(client int) *exec.Cmd {
-			cmd := exec.Command(self)
-			cmd.Env = append(os.Environ(), languageVariable+"="+string(r.store.Language(client)))
-			cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-			cmd.Err = env.Network.Attach(cmd, fault.ClientHost(client))
-			return cmd
+			return target.Command(r.store.Language(client), fault.ClientHost(client))
 		},
 	})
 	return target, err
 }
 
-// record injects the faults and returns the history. After an error, the history
+// inject injects the faults and ends the workload. After an error, its history
 // is incomplete, and the clients run until this process exits.
-func (r run) record(ctx context.Context, target fault.Target) (verify.History, error) {
-	done := make(chan error, 1)
+func (r run) inject(ctx context.Context, target fault.Target) ([]fault.BystanderReport, error) {
+	type outcome struct {
+		bystanders []fault.BystanderReport
+		err        error
+	}
+	done := make(chan outcome, 1)
 	go func() {
 		end := time.After(r.Duration)
-		err := target.Run(r.steps)
+		bystanders, err := target.Run(r.steps)
 		if err == nil {
 			<-end
 			log.Print("waiting for the keys to become free")
 			target.Workload.Finish(ctx)
 		}
-		done <- err
+		done <- outcome{bystanders, err}
 	}()
 	select {
-	case err := <-done:
-		return target.Workload.History(), err
+	case o := <-done:
+		return o.bystanders, o.err
 	case <-ctx.Done():
-		return target.Workload.History(), errors.New("the run was interrupted or took too long")
+		return nil, errors.New("the run was interrupted or took too long")
 	}
 }
 

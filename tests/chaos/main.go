@@ -26,10 +26,12 @@ import (
 	_ "github.com/go-dlm/dlm/backends/zklock"
 	"github.com/go-dlm/dlm/internal/verify"
 	"github.com/go-dlm/dlm/tests/chaos/fault"
+	"github.com/go-dlm/dlm/tests/chaos/neighbor"
 )
 
 func main() {
 	verify.ServeIfClient(opener())
+	neighbor.ServeIfNeighbor(opener())
 	if err := execute(); err != nil {
 		fmt.Fprintln(os.Stderr, "chaos:", err)
 		os.Exit(1)

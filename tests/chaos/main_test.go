@@ -12,6 +12,7 @@ import (
 
 	"github.com/go-dlm/dlm/internal/verify"
 	"github.com/go-dlm/dlm/tests/chaos/fault"
+	"github.com/go-dlm/dlm/tests/chaos/neighbor"
 )
 
 func must(t *testing.T, err error) {
@@ -107,6 +108,28 @@ func TestOneDownRowSeparatesFollowerFromLeader(t *testing.T) {
 	must(t, err)
 	if want := "| 90.00 % (failed: 0 of 60 with a follower down, 10 of 40 with the leader down) |"; !strings.Contains(row, want) {
 		t.Errorf("row %q lacks %q", row, want)
+	}
+}
+
+func TestBystandersMustKeepTheirLocks(t *testing.T) {
+	for _, tc := range []struct {
+		store string
+		lost  int
+		label string
+		ok    bool
+	}{
+		{"etcd", 0, "pass; bystanders lost 0 of 200 locks", true},
+		{"etcd", 3, "fail: bystanders; bystanders lost 3 of 200 locks", false},
+		{"redis-sentinel", 3, "fail: bystanders (outside assumptions); bystanders lost 3 of 200 locks", false},
+		{"etcd-mutex", 3, "fail: bystanders; bystanders lost 3 of 200 locks", true},
+	} {
+		r, err := spec{tc.store, "stall", 1, time.Hour}.plan()
+		must(t, err)
+		res := result{Checked: verify.Result{Verdict: verify.Pass}}
+		res.checkBystanders([]fault.BystanderReport{{Report: neighbor.Report{Total: 100, Failed: tc.lost}}, {Report: neighbor.Report{Total: 100}}})
+		if err := res.judge(r); (err == nil) != tc.ok || res.label(r) != tc.label {
+			t.Errorf("%+v: got error %v and label %q", tc, err, res.label(r))
+		}
 	}
 }
 

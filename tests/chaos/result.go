@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/go-dlm/dlm/internal/verify"
+	"github.com/go-dlm/dlm/tests/chaos/fault"
 )
 
 // The files in a run's directory.
@@ -32,10 +33,13 @@ type result struct {
 	// Error says why the schedule was not completed.
 	Error   string        `json:"error,omitempty"`
 	Checked verify.Result `json:"result"`
+	// BystanderLocks counts the locks that bystanders held during slow faults.
+	BystanderLocks  int `json:"bystander_locks"`
+	BystanderLosses int `json:"bystander_losses"`
 }
 
 // saveResult saves a history before it checks it, in case the checker crashes.
-func saveResult(dir string, r run, history verify.History, runErr error) error {
+func saveResult(dir string, r run, history verify.History, bystanders []fault.BystanderReport, runErr error) error {
 	if err := writeFile(dir, historyFile, history.Write); err != nil {
 		return err
 	}
@@ -43,6 +47,7 @@ func saveResult(dir string, r run, history verify.History, runErr error) error {
 	if len(r.store.Languages) > 0 {
 		checkLanguages(&res.Checked, r.store, history)
 	}
+	res.checkBystanders(bystanders)
 	if runErr != nil {
 		res.Error = runErr.Error()
 	}
@@ -107,5 +112,5 @@ func (res result) label(r run) string {
 	if r.breaksAssumptions() {
 		label += " (outside assumptions)"
 	}
-	return label
+	return label + res.bystanderSummary()
 }

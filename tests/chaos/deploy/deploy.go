@@ -29,6 +29,8 @@ type Deployment struct {
 	Gateways []Node
 	// URLs are given to the clients in turn. The first reaches all nodes.
 	URLs []string
+	// DLMURL is dlm's URL of the store. It is set only if URLs are those of another library.
+	DLMURL string
 	// Leader returns the leader or primary. Among several, choice selects one.
 	Leader func(choice int) Node
 	// Settle waits until the store could lose any node.

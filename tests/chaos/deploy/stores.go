@@ -136,6 +136,7 @@ func (s Store) usedBy(library string, url func(*Deployment) string) Store {
 	s.Name, s.Peer = library, true
 	s.Start = func(e *Env) *Deployment {
 		d := start(e)
+		d.DLMURL = d.URLs[0]
 		d.URLs = []string{url(d)}
 		return d
 	}

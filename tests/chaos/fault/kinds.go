@@ -4,6 +4,7 @@
 package fault
 
 import (
+	"slices"
 	"time"
 
 	"github.com/go-dlm/dlm/tests/chaos/deploy"
@@ -32,7 +33,9 @@ type kind struct {
 	inject func(*injection) (heal func())
 }
 
-var kinds = []kind{
+var kinds = slices.Concat(failureKinds, slowKinds)
+
+var failureKinds = []kind{
 	{"client-kill", 0, nil, (*injection).killClient},
 	{"client-term", 0, nil, (*injection).terminateClient},
 	{"client-pause", 0, leaseEnd, (*injection).pauseClient},

@@ -6,12 +6,14 @@ import (
 	"context"
 	"fmt"
 	"log"
+	"os/exec"
 	"slices"
 	"time"
 
 	"github.com/go-dlm/dlm/internal/verify"
 	"github.com/go-dlm/dlm/tests/chaos/deploy"
 	"github.com/go-dlm/dlm/tests/chaos/network"
+	"github.com/go-dlm/dlm/tests/clients/agent"
 )
 
 // Clients is the number of client processes.
@@ -26,6 +28,8 @@ type Target struct {
 	*deploy.Deployment
 	Store    deploy.Store
 	Workload *verify.Run
+	// Command returns a command that runs this program as a host, for a client in a language.
+	Command func(agent.Language, network.Host) *exec.Cmd
 }
 
 // injection is one step in progress.
@@ -37,13 +41,15 @@ type injection struct {
 // Run injects the steps one at a time, and waits for recovery after each. That
 // can delay later steps, but never skips or shortens them.
 // A fault without effect is an error.
-func (t Target) Run(steps []Step) error {
+func (t Target) Run(steps []Step) ([]BystanderReport, error) {
+	var reports []BystanderReport
 	var stuck error
 	start := time.Now()
 	for i, step := range steps {
-		time.Sleep(time.Until(start.Add(step.At)))
-		if err := deploy.Try((&injection{t, step}).run); err != nil {
-			return fmt.Errorf("fault %d (%s): %w", i+1, step.Name, err)
+		in := &injection{t, step}
+		err := deploy.Try(func() { reports = append(reports, in.runAt(start.Add(step.At))...) })
+		if err != nil {
+			return reports, fmt.Errorf("fault %d (%s): %w", i+1, step.Name, err)
 		}
 		if stuck != nil {
 			continue // the checker reports it, and each further wait would time out too
@@ -52,7 +58,21 @@ func (t Target) Run(steps []Step) error {
 			log.Print(stuck)
 		}
 	}
-	return nil
+	return reports, nil
+}
+
+// runAt gives each slow fault new bystanders, so that no other fault can cost them a lock.
+func (in *injection) runAt(start time.Time) []BystanderReport {
+	if !in.slow() {
+		time.Sleep(time.Until(start))
+		in.run()
+		return nil
+	}
+	time.Sleep(time.Until(start) - bystanderLead)
+	stop := in.startBystanders()
+	time.Sleep(bystanderLead)
+	in.run()
+	return stop()
 }
 
 func (in *injection) run() {

@@ -18,6 +18,8 @@ const (
 	warmUp = 3 * time.Second
 	// gap is the planned time after each fault.
 	gap = 10 * time.Second
+	// minLength is the length of the shortest fault.
+	minLength = 3 * time.Second
 )
 
 // ErrNotApplicable means that a store has none of the requested faults.
@@ -57,7 +59,10 @@ func Plan(store deploy.Store, spec string, seed uint64, duration time.Duration) 
 	for round, at := 0, warmUp; ; round++ {
 		for _, i := range random.Perm(len(selected)) {
 			k := selected[i]
-			length := time.Duration(3000+random.IntN(4000)) * time.Millisecond
+			length := minLength + time.Duration(random.IntN(4000))*time.Millisecond
+			if k.name == stall {
+				length = stallLength
+			}
 			if k.long != nil && (round%2 == 0 || k.name == OneDown) {
 				length += k.long(store)
 			}

@@ -8,11 +8,12 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/tests/chaos/deploy"
+	"github.com/go-dlm/dlm/tests/chaos/neighbor"
 )
 
 func planMixed(t *testing.T, store deploy.Store, seed uint64) []Step {
 	t.Helper()
-	steps, err := Plan(store, Mixed, seed, 10*time.Minute)
+	steps, err := Plan(store, Mixed, seed, 12*time.Minute)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -32,7 +33,7 @@ func TestSeedFixesTheSchedule(t *testing.T) {
 	}
 }
 
-func TestTenMinutesCoverEveryFault(t *testing.T) {
+func TestTwelveMinutesCoverEveryFault(t *testing.T) {
 	for _, store := range deploy.Stores() {
 		for seed := range uint64(50) {
 			longest := make(map[string]time.Duration)
@@ -45,6 +46,20 @@ func TestTenMinutesCoverEveryFault(t *testing.T) {
 				if planned != want || planned && k.long != nil && length <= deploy.TTL {
 					t.Fatalf("%s, seed %d: %s lasts %v; expected in the schedule: %t", store.Name, seed, k.name, length, want)
 				}
+			}
+		}
+	}
+}
+
+func TestSlowFaultsReachTheBystandersRenewals(t *testing.T) {
+	for _, store := range deploy.Stores() {
+		for _, step := range planMixed(t, store, 1) {
+			switch {
+			case !step.slow() || step.Round > 0:
+			case step.Name == stall && step.Length != neighbor.TTL/4:
+				t.Errorf("%s: the stall lasts %v", store.Name, step.Length)
+			case step.Name != stall && bystanderLead+step.Length < neighbor.TTL:
+				t.Errorf("%s: %s ends after %v, before the bystanders' deadlines", store.Name, step.Name, step.Length)
 			}
 		}
 	}

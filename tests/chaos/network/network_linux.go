@@ -129,19 +129,30 @@ func (n *Network) Lose(links []Link, percent int) error {
 // Delay delays each packet on links.
 func (n *Network) Delay(links []Link, delay time.Duration) error {
 	n.queue.setDelay(delay)
-	return n.divert(links)
+	return n.addRules("delays", links, divert)
+}
+
+// DelayData delays the TCP segments on links that end a write or a connection.
+// Handshakes and acknowledgements pass, as they do if only the sending program is slow.
+func (n *Network) DelayData(links []Link, delay time.Duration) error {
+	n.queue.setDelay(delay)
+	return n.addRules("delays", links, "tcp flags & (psh | fin) != 0 "+divert)
+}
+
+// Refuse resets each attempt to connect along links. Open connections work.
+func (n *Network) Refuse(links []Link) error {
+	return n.addRules("drops", links, "tcp flags & (syn | ack) == syn counter name affected reject with tcp reset")
 }
 
 // Stall holds the packets of open connections on links, and delivers them at
 // Heal. New TCP connections work, so a retry can overtake the first request.
 func (n *Network) Stall(links []Link) error {
 	n.queue.stall()
-	return n.divert(links)
+	return n.addRules("delays", links, divert)
 }
 
-func (n *Network) divert(links []Link) error {
-	return n.addRules("delays", links, fmt.Sprint("counter name affected meta mark set ", delayMark))
-}
+// divert is the action that sends a packet to the delay queue.
+var divert = fmt.Sprint("counter name affected meta mark set ", delayMark)
 
 // Heal ends the fault, and returns the number of packets that it affected.
 func (n *Network) Heal() (packets int, err error) {

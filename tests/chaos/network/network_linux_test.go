@@ -66,13 +66,19 @@ func withNetwork(t *testing.T, body func(fixture)) {
 	})
 }
 
-// dial opens a socket that belongs to a host.
-func (f fixture) dial(protocol string, host Host) net.Conn {
+// tryDial opens a socket that belongs to a host.
+func (f fixture) tryDial(protocol string, host Host) (net.Conn, error) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	must(f.t, syscall.Setfsgid(int(host)))
 	conn, err := new(net.Dialer).DialContext(f.t.Context(), protocol, f.listener.Addr().String())
-	must(f.t, errors.Join(err, syscall.Setfsgid(0)))
+	must(f.t, syscall.Setfsgid(0))
+	return conn, err
+}
+
+func (f fixture) dial(protocol string, host Host) net.Conn {
+	conn, err := f.tryDial(protocol, host)
+	must(f.t, err)
 	f.t.Cleanup(func() { conn.Close() })
 	return conn
 }
@@ -149,6 +155,31 @@ func TestDelay(t *testing.T) {
 		f.send(near, 4*mtu)
 		must(t, f.receive(far, 4*mtu, time.Minute))
 		f.heal()
+	})
+}
+
+func TestDelayData(t *testing.T) {
+	withNetwork(t, func(f fixture) {
+		must(t, f.DelayData(responses, time.Hour))
+		near, far := f.connect(client)
+		f.wantDelivery(near, far)
+		f.wantSilence(far, near)
+		f.heal()
+		must(t, f.receive(near, 1, time.Minute)) // retransmitted
+	})
+}
+
+func TestRefuseSparesOpenConnections(t *testing.T) {
+	withNetwork(t, func(f fixture) {
+		near, far := f.connect(client)
+		must(t, f.Refuse(requests))
+		if _, err := f.tryDial("tcp4", client); !errors.Is(err, syscall.ECONNREFUSED) {
+			t.Errorf("dial returned %v, want a refusal", err)
+		}
+		f.wantDelivery(near, far)
+		f.wantDelivery(f.connect(bystander))
+		f.heal()
+		f.wantDelivery(f.connect(client))
 	})
 }
 
