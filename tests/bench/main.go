@@ -6,6 +6,7 @@
 //	go run ./tests/bench -b etcd -w 3 -only dlm-*,mutex
 //	go run ./tests/bench released -b redis,sqlite -json released.json
 //	go run ./tests/bench scale -clients 1000 -locks 100000 -ttl 30s
+//	go run ./tests/bench overload -b raft,etcd -callers 64,5000
 //	go run -tags clientgo ./tests/bench election
 //	go run ./tests/bench publish docs/BENCHMARKS.md bench.json released.json
 //
@@ -29,6 +30,7 @@
 //
 // The subcommand "released" measures what remains of keys that are no longer in use.
 // The subcommand "scale" measures a Raft cluster with many clients and locks.
+// The subcommand "overload" measures pairs against callers, beside a process that holds locks.
 // The subcommand "election" measures leader election on Kubernetes, beside client-go's.
 //
 // Each measurement runs in a process of its own, so that memory, goroutines
@@ -231,6 +233,12 @@ func parent(ctx context.Context, args []string, tb servers.TB, stdout, stderr io
 	}
 	if len(args) > 0 && args[0] == electionCommand {
 		return measureElections(ctx, args[1:], tb, stdout, stderr)
+	}
+	if len(args) > 0 && args[0] == overloadCommand {
+		return measureOverload(ctx, args[1:], stdout, stderr)
+	}
+	if len(args) > 1 && args[0] == holderCommand {
+		return serveHolder(ctx, args[1], os.Stdin, stdout)
 	}
 	if len(args) > 0 && args[0] == scaleCommand {
 		return measureScale(ctx, args[1:], tb, stdout, stderr)

@@ -21,7 +21,7 @@ import (
 // TestMain lets the test binary stand in for the command, which runs itself
 // for each measurement.
 func TestMain(m *testing.M) {
-	if len(os.Args) > 1 && (os.Args[1] == childCommand || os.Args[1] == releasedClientCommand || os.Args[1] == scaleClientCommand) {
+	if len(os.Args) > 1 && slices.Contains([]string{childCommand, releasedClientCommand, scaleClientCommand, holderCommand}, os.Args[1]) {
 		quorumOptions = &redislock.QuorumOptions{NodeTimeout: 5 * time.Second} // for busy machines
 		ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 		defer stop()

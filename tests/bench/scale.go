@@ -40,14 +40,14 @@ func parseScale(args []string, stderr io.Writer) (*scaleSettings, error) {
 	flags.IntVar(&set.clients, "clients", 10_000, "managers, each with its own connection")
 	flags.IntVar(&set.locks, "locks", 1_000_000, "locks of all clients together")
 	flags.DurationVar(&set.ttl, "ttl", 2*time.Minute, "TTL of the locks; they are renewed after a third of it")
-	flags.DurationVar(&set.timeout, "timeout", 30*time.Second, "the clients' timeout; an idle client pings its node after half of it")
+	flags.DurationVar(&set.timeout, "timeout", 0, "the clients' timeout, instead of their default")
 	flags.DurationVar(&set.hold, "hold", 20*time.Second, "length of the phase in which the clients only renew")
 	switch err := flags.Parse(args); {
 	case errors.Is(err, flag.ErrHelp):
 		return nil, err
 	case err != nil:
 		return nil, errUsage
-	case flags.NArg() > 0 || set.clients < 1 || set.locks < set.clients || set.ttl <= 0 || set.timeout <= 0 || set.hold <= 0:
+	case flags.NArg() > 0 || set.clients < 1 || set.locks < set.clients || set.ttl <= 0 || set.timeout < 0 || set.hold <= 0:
 		fmt.Fprintln(stderr, "bench: scale takes no arguments, at least one client, at least one lock for each, and positive times")
 		return nil, errUsage
 	}
@@ -216,6 +216,7 @@ func (r *scaleRun) countLocks(ctx context.Context) error {
 		held -= p.clients.Lost
 	}
 	stored, err := readGauge(ctx, r.leader().Addr(), "dlm_raft_locks")
+	r.note("Lost locks", float64(r.locks-held))
 	r.note("Locks at the end, as the clients see them", float64(held))
 	r.note("Locks at the end, in the cluster", stored)
 	return err
