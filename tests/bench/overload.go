@@ -13,6 +13,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/go-dlm/dlm/backends/pglock"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/tests/servers"
 )
@@ -41,7 +44,20 @@ var overloadStores = []overloadStore{
 	}},
 	{"etcd", "etcd", func(tb servers.TB) string { return "etcd://" + startEtcd(tb)[""][0].addr }},
 	{"redis", "Redis", func(tb servers.TB) string { return "redis://" + servers.StartRedis(tb, nil).Addr() }},
-	{"postgres", "PostgreSQL", func(tb servers.TB) string { return postgresURL(startPostgres(tb)[""][0].addr, postgresDatabase) }},
+	{"postgres", "PostgreSQL", startPostgresWithSchema},
+}
+
+func startPostgresWithSchema(tb servers.TB) (url string) {
+	url = postgresURL(startPostgres(tb)[""][0].addr, postgresDatabase)
+	pool, err := pgxpool.New(context.Background(), url)
+	if err != nil {
+		tb.Fatalf("%v", err)
+	}
+	defer pool.Close()
+	if err := pglock.CreateSchema(context.Background(), pool, nil); err != nil {
+		tb.Fatalf("%v", err)
+	}
+	return url
 }
 
 // overloadSettings are the flags of overloadCommand.

@@ -28,7 +28,7 @@ var curveTemplate = template.Must(template.New("").Parse(
 <polyline points="{{range .Dots}}{{.X}},{{.Y}} {{end}}" fill="none" stroke="#1f6feb" stroke-width="2"/>
 <g text-anchor="middle"><text x="{{$.Middle}}" y="33" fill="#57606a">callers (logarithmic)</text>
 {{range .Dots}}<circle cx="{{.X}}" cy="{{.Y}}" r="3.5" fill="{{if .Lost}}#cf222e{{else}}#1f6feb{{end}}"/>` +
-		`<text x="{{.X}}" y="{{.Y}}" dy="-8" font-size="11">{{.Rate}}</text><text x="{{.X}}" y="16">{{.Callers}}</text>
+		`<text x="{{.X}}" y="{{.Y}}" dy="-8" font-size="11" stroke="white" stroke-width="3" paint-order="stroke">{{.Rate}}</text><text x="{{.X}}" y="16">{{.Callers}}</text>
 {{end}}</g></g>
 {{end}}</svg>
 `))
