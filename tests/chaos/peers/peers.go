@@ -2,6 +2,7 @@
 //
 // Each is used as its documentation advises, and with the run's TTL. dlm retries
 // after a store error, so the adapters retry a failed probe until its deadline.
+// Like dlm, they give up at once if the store refuses their credentials.
 //
 //	redsync://HOST,HOST,HOST               independent Redis servers
 //	redsync://SENTINEL,...?master=NAME
@@ -70,7 +71,7 @@ type probeRetrier struct{ verify.Client }
 func (c probeRetrier) Acquire(ctx context.Context, req verify.Request) (verify.Lock, error) {
 	for {
 		lock, err := c.Client.Acquire(ctx, req)
-		if err == nil || req.Kind != verify.KindProbe {
+		if err == nil || req.Kind != verify.KindProbe || refusesCredentials(err) {
 			return lock, err
 		}
 		select {
@@ -79,6 +80,11 @@ func (c probeRetrier) Acquire(ctx context.Context, req verify.Request) (verify.L
 			return nil, err
 		}
 	}
+}
+
+// refusesCredentials matches the texts of etcd and Redis, which each library wraps in its own way.
+func refusesCredentials(err error) bool {
+	return strings.Contains(err.Error(), "authentication failed") || strings.Contains(err.Error(), "WRONGPASS")
 }
 
 // signaledLock is a lock without a deadline. It counts as valid until the library
