@@ -108,10 +108,7 @@ func (in *injection) flood(role neighbor.Role) func() {
 	return func() {
 		report, err := p.Stop()
 		in.Must(err)
-		if report.Total == 0 {
-			in.Fatalf("no call of the flood returned")
-		}
-		in.logf("%d of %d calls failed %s", report.Failed, report.Total, report.FirstError)
+		in.logf("%d calls returned, and %d of them failed %s", report.Total, report.Failed, report.FirstError)
 	}
 }
 

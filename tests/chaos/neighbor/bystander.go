@@ -30,7 +30,10 @@ func hold(ctx context.Context, client verify.Client) (stopFunc, error) {
 	for i := range locks {
 		group.Go(func() (err error) {
 			locks[i], err = client.Acquire(ctx, verify.Request{Key: fmt.Sprint(prefix, i), Kind: verify.KindLock, TTL: TTL})
-			return err
+			if err != nil {
+				return fmt.Errorf("acquiring lock %d of %d: %w", i+1, len(locks), err)
+			}
+			return nil
 		})
 	}
 	stop := func(ctx context.Context) (report Report) {
