@@ -18,7 +18,9 @@ type failingClient struct {
 	err error
 }
 
-func (c failingClient) Acquire(context.Context, verify.Request) (verify.Lock, error) { return nil, c.err }
+func (c failingClient) Acquire(context.Context, verify.Request) (verify.Lock, error) {
+	return nil, c.err
+}
 
 func TestProbesAreRetriedAsDLMRetriesThem(t *testing.T) {
 	const deadline = 5 * time.Second
