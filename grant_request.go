@@ -12,15 +12,16 @@ const requestGrace = 500 * time.Millisecond
 // requestState allows a grant one renewal or downgrade request at a time, and one overdue
 // renewal beside it. Manager.mu guards it.
 type requestState struct {
-	busy     bool          // a request is queued or in flight
-	isolated bool          // the next renewal is sent in a batch of its own
-	queue    *renewalQueue // where the renewal is queued, or nil
-	index    int           // its index there
-	batch    *renewalBatch // the automatic renewal in flight, or nil
-	late     *renewalBatch // an earlier one whose result would still count, or nil
-	cancel   func()        // cancels the request in flight, unless that is a batch
-	idle     chan struct{} // closed when the request ends; nil if nobody waits for that
-	lastErr  error         // of the last renewal
+	busy      bool          // a request is queued or in flight
+	isolated  bool          // the next renewal is sent in a batch of its own
+	overtaken bool          // a renewal has failed while others succeeded
+	queue     *renewalQueue // where the renewal is queued, or nil
+	index     int           // its index there
+	batch     *renewalBatch // the automatic renewal in flight, or nil
+	late      *renewalBatch // an earlier one whose result would still count, or nil
+	cancel    func()        // cancels the request in flight, unless that is a batch
+	idle      chan struct{} // closed when the request ends; nil if nobody waits for that
+	lastErr   error         // of the last renewal
 }
 
 // beginRequest marks an idle grant busy with a request that the caller sends. The

@@ -113,14 +113,16 @@ func (r *renewer) finishBatch(b *renewalBatch) {
 	if renewed && b.call.Err() == nil {
 		r.noteSuccess(b, now)
 	}
-	// If the store renewed other grants meanwhile, a failed key may be the cause of its
-	// batch's failure. Otherwise one grant is sent alone, to find out whether the store works.
-	split, probe := r.lastPrompt >= b.sent, rand.N(len(b.grants))
+	// If the store renewed other grants meanwhile, one key may have spoiled the batch. It is
+	// split if that happens twice, because the first may have been lost in an outage that
+	// has just ended. One grant is always sent alone, to find out whether the store works.
+	overtaken, probe := r.lastPrompt >= b.sent, rand.N(len(b.grants))
 	for i, g := range b.grants {
 		attached := g.request.batch == b
 		if attached {
 			b.detach(g)
-			g.request.isolated = split || i == probe
+			g.request.isolated = overtaken && g.request.overtaken || i == probe
+			g.request.overtaken = g.request.overtaken || overtaken
 		}
 		if g.request.late == b {
 			g.forgetLate()
@@ -164,7 +166,7 @@ func (r *renewer) applyResult(g *grant, result *driver.Renewal, sent, now instan
 }
 
 func (r *renewer) reportSuccess(g *grant, margin time.Duration) {
-	g.request.lastErr, g.request.isolated = nil, false
+	g.request.lastErr, g.request.isolated, g.request.overtaken = nil, false, false
 	event := g.event(EventExtended, g.mode, g.state.TTL())
 	event.Margin = margin
 	r.m.report(event)

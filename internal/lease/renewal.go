@@ -26,15 +26,16 @@ func (s *State) scheduleRenewal(now Instant) {
 	}
 	interval := p.Interval(s.ttl)
 	at := s.lastSent + interval - time.Duration(p.Haste*float64(interval/10))
-	// On an older session, less than the TTL remains. Keep half of that for retries,
-	// unless the user chose an interval that still fits.
+	// On an older session, less than the TTL remains. If the interval would use more than
+	// half of that, keep two thirds for retries, as with a whole TTL. An interval that the
+	// user chose need only fit.
 	left := s.validUntil - now
 	latest := now + left/2
 	if p.RenewInterval != 0 {
 		latest = now + left/10*9
 	}
 	if at > latest {
-		at = now + left/2
+		at = now + left/3
 	}
 	s.renewal.at, s.renewal.slack = at, s.validUntil-at
 }

@@ -19,10 +19,10 @@ func TestFirstRenewal(t *testing.T) {
 		{"counted from the request", policy(), 0, 104 * sec, 110 * sec},
 		{"overdue after a slow response", policy(), 0, 115 * sec, 110 * sec},
 		{"jitter of a tenth", policy(jittered), 0, 100 * sec, 109 * sec},
-		{"half of a short rest", policy(), 19_699 * ms, 102 * sec, 106 * sec},
+		{"a third of a short rest", policy(), 19_699 * ms, 104 * sec, 106 * sec},
 		{"chosen interval", policy(every(2 * sec)), 0, 100 * sec, 102 * sec},
 		{"chosen interval that just fits", policy(every(9 * sec)), 19_699 * ms, 100 * sec, 109 * sec},
-		{"chosen interval that does not fit", policy(every(9*sec + 1)), 19_699 * ms, 100 * sec, 105 * sec},
+		{"chosen interval that does not fit", policy(every(9*sec + 1)), 19_699 * ms, 100 * sec, 100*sec + 10*sec/3},
 		{"without AutoRenew", policy(manual), 10 * sec, 100 * sec, lease.Never},
 		{"without AutoRenew on a new session", policy(manual, sessions), 0, 100 * sec, lease.Never},
 	} {
@@ -54,7 +54,7 @@ func TestShortExtensionResumesSessionRenewal(t *testing.T) {
 	s.AllowExtension(term)
 	s.Renew(term, 125*sec)
 	equal(t, "deadline", s.Deadline(), 135*sec)
-	equal(t, "RenewAt", s.RenewAt(), 130*sec)
+	equal(t, "RenewAt", s.RenewAt(), 125*sec+10*sec/3)
 }
 
 func TestRenewalRetry(t *testing.T) {
