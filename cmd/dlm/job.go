@@ -40,6 +40,7 @@ type job struct {
 	interrupted bool               // dlm received a signal to exit
 	diedOfCtrlC bool               // the command died of Ctrl-C at the terminal
 	sawCtrlC    bool               // the witness has reported a SIGINT
+	warnedGrace bool               // dlm has said that --grace does not fit
 	lateLoss    *dlm.LostError     // a loss that only the release revealed
 
 	mu       sync.Mutex // guards the rest
@@ -121,11 +122,14 @@ func (j *job) supervise(ctx context.Context) error {
 	defer j.closeTerminal()
 	path, err := supervise.LookPath(j.args[0])
 	if err == nil {
-		err = j.start(ctx, path, j.args)
+		err = j.renewBeforeStart(ctx)
+	}
+	if err == nil {
+		err = j.start(path, j.args)
 	}
 	if errors.Is(err, syscall.ENOEXEC) && supervise.IsScript(path) {
 		// Like execvp(3), give a script without #! to the shell.
-		err = j.start(ctx, "/bin/sh", append([]string{"sh", "--", path}, j.args[1:]...))
+		err = j.start("/bin/sh", append([]string{"sh", "--", path}, j.args[1:]...))
 	}
 	if err != nil {
 		return j.notStarted(err)
@@ -137,18 +141,10 @@ func (j *job) supervise(ctx context.Context) error {
 }
 
 // start starts the command.
-func (j *job) start(ctx context.Context, path string, args []string) error {
-	// A lock that was handed over to a waiter may have little time left until
-	// its first renewal.
-	if time.Until(j.lock.Deadline()) < j.lock.TTL/3*2 {
-		ctx, cancel := context.WithTimeout(ctx, storeTimeout)
-		defer cancel()
-		if err := j.lock.Extend(ctx, j.lock.TTL); err != nil && j.lock.Err() != nil {
-			return j.lock.Err()
-		}
-	}
-	sys, policy := j.app.sys(), stop.NewPolicy(j.lock.TTL, j.opts.grace)
-	j.plan = stop.NewPlanner(policy, j.opts.maxHold, sys.Now(), j.deadline())
+func (j *job) start(path string, args []string) error {
+	sys := j.app.sys()
+	now, deadline := j.deadline()
+	j.plan = stop.NewPlanner(j.policy(), j.opts.maxHold, now, deadline)
 	sys.Notify(j.signals, syscall.SIGWINCH)
 	if !j.sharesGroup() {
 		sys.Notify(j.signals, syscall.SIGTSTP, syscall.SIGCONT)
@@ -159,7 +155,7 @@ func (j *job) start(ctx context.Context, path string, args []string) error {
 		Args:       args,
 		Env:        j.environ(),
 		Schedule:   j.plan.Schedule(),
-		Leftover:   policy.Notice(),
+		Leftover:   j.policy().Notice(),
 		Foreground: foreground,
 		JoinGroup:  j.sharesGroup(),
 	})
@@ -178,6 +174,8 @@ func (j *job) notStarted(err error) error {
 	name := quote(j.args[0])
 	start, isStart := errors.AsType[*supervise.StartError](err)
 	switch {
+	case errors.As(err, new(*exitError)):
+		return beforeStart(err)
 	case isStart && start.Err == syscall.ENOENT && fileExists(start.Path):
 		return exitWith(exitCannotRun, "%s: its interpreter was not found", name)
 	case errors.Is(err, fs.ErrNotExist):
@@ -228,6 +226,7 @@ func (j *job) environ() []string {
 // process is left.
 func (j *job) loop(ctx context.Context) {
 	lost, cancelled := j.lock.Done(), ctx.Done()
+	early := j.planRenewal()
 	for {
 		select {
 		case e, more := <-j.proc.Events():
@@ -240,6 +239,9 @@ func (j *job) loop(ctx context.Context) {
 			j.forward(sig.(syscall.Signal))
 		case <-j.renewed:
 			j.reschedule()
+			early = j.planRenewal()
+		case <-early:
+			j.renewEarly(ctx)
 		case <-lost:
 			lost = nil
 			j.lose(j.lock.Err())
@@ -249,16 +251,6 @@ func (j *job) loop(ctx context.Context) {
 		}
 	}
 }
-
-// deadline returns the lock's deadline on the supervisor's clock.
-func (j *job) deadline() stop.Instant {
-	// With the clock read first, a pause between the two readings makes the result earlier.
-	now := j.app.sys().Now()
-	return now.Add(time.Until(j.lock.Deadline()))
-}
-
-// reschedule sends the supervisor the schedule for the lock's current deadline.
-func (j *job) reschedule() { j.proc.Reschedule(j.plan.Renewed(j.deadline())) }
 
 // handle processes an event from the supervisor.
 func (j *job) handle(e supervise.Event) {

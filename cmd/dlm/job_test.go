@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"syscall"
 	"testing"
@@ -215,12 +216,26 @@ func TestHandedOverLockIsRenewedBeforeTheStart(t *testing.T) {
 func TestCommandDoesNotStartTooCloseToExpiry(t *testing.T) {
 	inVirtualTime(t, func(_ *testing.T, h *virtualHost) {
 		h.setFault(func(context.Context) error {
-			h.fail(errStoreDown)
+			h.fail(fmt.Errorf("%w: %w", dlm.ErrNotApplied, errStoreDown))
 			time.Sleep(2 * sec) // the response takes two thirds of the TTL
 			return nil
 		})
 		h.run("--ttl 3")
-		h.expect(79, "was not renewed in time; the command was not started", logEntry{"release", 2 * sec}, logEntry{"dlm exits", 2 * sec})
+		h.expect(79, "the store is down; the command was not started", logEntry{"dlm exits", 2969 * ms})
+	})
+}
+
+func TestSignalEndsTheWaitForTheFirstRenewal(t *testing.T) {
+	inVirtualTime(t, func(_ *testing.T, h *virtualHost) {
+		h.session = 8 * sec
+		h.setFault(func(context.Context) error {
+			h.fail(errStoreDown)
+			return nil
+		})
+		h.run("")
+		h.sleepUntil(sec)
+		h.signal(syscall.SIGTERM)
+		h.expect(143, "while renewing the lock on k; the command was not started", logEntry{"release", sec}, logEntry{"dlm exits", sec})
 	})
 }
 
@@ -241,7 +256,7 @@ func TestSuspensionBeginsWithARenewal(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer closeManager(j.manager, sec)
-		if err := j.start(t.Context(), "", nil); err != nil {
+		if err := j.start("", nil); err != nil {
 			t.Fatal(err)
 		}
 		h.sleepUntil(5 * sec)

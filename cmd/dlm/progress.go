@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/go-dlm/dlm"
@@ -58,6 +59,8 @@ type acquireTrace struct {
 	driver.Backend
 	// refused is called the first time that the store refuses a request that has waited.
 	refused func(error)
+	// renewals counts the calls of Extend that have not returned.
+	renewals atomic.Int32
 
 	mu      sync.Mutex
 	owner   string
@@ -96,6 +99,12 @@ func (t *acquireTrace) Acquire(ctx context.Context, req driver.Request) (driver.
 		}
 	}
 	return lease, err
+}
+
+func (t *acquireTrace) Extend(ctx context.Context, batch []driver.Renewal) {
+	t.renewals.Add(1)
+	defer t.renewals.Add(-1)
+	t.Backend.Extend(ctx, batch)
 }
 
 func (t *acquireTrace) snapshot() (owner string, state waitState, lastErr error) {

@@ -43,11 +43,14 @@ type virtualHost struct {
 	code   chan int
 	// openHang is how long opening the store ignores its context before it fails.
 	openHang time.Duration
+	// session limits how far ahead a lock's deadline is, unless it is 0.
+	session  time.Duration
 	isDaemon bool // the store takes reports; see reportingBackend
 
 	mu          sync.Mutex
 	fault       func(context.Context) error // applies to all but the release of a granted lock
 	lastRenewal time.Duration               // when the store last received one
+	renewals    int
 	receivers   map[os.Signal]chan<- os.Signal
 	log         []logEntry
 	command     *virtualCommand // nil until it starts
@@ -209,15 +212,26 @@ func (b *virtualBackend) Acquire(ctx context.Context, req driver.Request) (drive
 	if err := b.host.applyFault(ctx); err != nil {
 		return driver.Lease{}, err
 	}
-	return b.Backend.Acquire(ctx, req)
+	lease, err := b.Backend.Acquire(ctx, req)
+	b.shorten(&lease)
+	return lease, err
+}
+
+// shorten ends a lease with the host's session, as ZooKeeper does.
+func (b *virtualBackend) shorten(lease *driver.Lease) {
+	if b.host.session > 0 {
+		lease.Age = max(lease.TTL-b.host.session, 0) / 100 * 99
+	}
 }
 
 func (b *virtualBackend) Extend(ctx context.Context, batch []driver.Renewal) {
 	b.host.mu.Lock()
 	b.host.lastRenewal = b.host.elapsed()
+	b.host.renewals++
 	b.host.mu.Unlock()
 	if batch[0].Err = b.host.applyFault(ctx); batch[0].Err == nil { // dlm run has one lock
 		b.Backend.Extend(ctx, batch)
+		b.shorten(&batch[0].Lease)
 	}
 }
 

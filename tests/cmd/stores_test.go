@@ -28,11 +28,12 @@ func TestEveryStore(t *testing.T) {
 	// Start the servers one at a time, before the parallel tests compete for the CPU.
 	urls := rig.StartStores(t)
 	t.Parallel()
+	t.Run("renewals", func(t *testing.T) { outlastRenewals(t, urls) })
 	for name, url := range urls {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := store{url: rig.PatientURL(url)}
-			s.sessions = slices.Contains([]string{"etcd", "zookeeper", "consul", "postgres-advisory"}, name)
+			s.sessions = hasSessions(name)
 			s.run(t, 0, "run", "first", "true")
 			for name, scenario := range map[string]func(*testing.T, store){
 				"commands": testCommands, "min-hold": testMinHold, "min-hold ends": testMinHoldEnds, "handles": testHandles,
@@ -45,6 +46,11 @@ func TestEveryStore(t *testing.T) {
 			}
 		})
 	}
+}
+
+// hasSessions reports whether the locks of the store with this name end with their process.
+func hasSessions(name string) bool {
+	return slices.Contains([]string{"etcd", "zookeeper", "consul", "postgres-advisory"}, name)
 }
 
 func testMinHold(t *testing.T, s store) {

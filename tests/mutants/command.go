@@ -12,7 +12,7 @@ var commandMutants = []mutant{
 	},
 	{
 		name: "command/renewal-does-not-reach-the-supervisor",
-		file: "cmd/dlm/job.go",
+		file: "cmd/dlm/job_renew.go",
 		old:  "j.proc.Reschedule(j.plan.Renewed(j.deadline()))",
 		new:  "j.plan.Renewed(j.deadline())",
 		pkg:  "./cmd/dlm",

@@ -40,7 +40,7 @@ func NewPlanner(policy Policy, maxHold time.Duration, now, deadline Instant) *Pl
 		kill := term.Add(policy.Notice())
 		p.maxHold = Schedule{Term: term, Kill: kill, Fallback: kill.Add(maxLead)}
 	}
-	p.Renewed(deadline)
+	p.Renewed(now, deadline)
 	return p
 }
 
@@ -50,11 +50,11 @@ func (p *Planner) Schedule() Schedule { return p.schedule }
 // Cause returns why the command was stopped.
 func (p *Planner) Cause() Cause { return p.cause }
 
-// Renewed records the lock's new deadline and returns the schedule. It does not delay
-// a stop that has begun.
-func (p *Planner) Renewed(deadline Instant) Schedule {
+// Renewed records the deadline that a renewal has given the lock at now, and returns the
+// schedule. It does not delay a stop that has begun.
+func (p *Planner) Renewed(now, deadline Instant) Schedule {
 	if p.cause == NotStopped {
-		p.schedule = earliest(p.policy.before(deadline), p.maxHold)
+		p.schedule = earliest(p.policy.Within(deadline.Sub(now)).before(deadline), p.maxHold)
 	}
 	return p.schedule
 }

@@ -1,6 +1,7 @@
 package stop_test
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -49,6 +50,29 @@ func TestScheduleBeforeExpiry(t *testing.T) {
 	}
 }
 
+func TestScheduleFitsTheTimeLeft(t *testing.T) {
+	for _, c := range []struct {
+		ttl, grace, left time.Duration
+		want             stop.Schedule
+		renewAfter       time.Duration
+	}{
+		{30 * sec, 0, 29699 * ms, schedule(19699*ms, 27699*ms, 28699*ms), 10699 * ms},
+		{30 * sec, 15 * sec, 29699 * ms, schedule(14699*ms, 27699*ms, 28699*ms), 5699 * ms},
+		{30 * sec, 0, 25 * sec, schedule(16500*ms, 23*sec, 24*sec), 7500 * ms},
+		{30 * sec, 0, 8 * sec, schedule(5280*ms, 7320*ms, 7660*ms), 500 * ms},
+		{30 * sec, 3 * sec, 8 * sec, schedule(5*sec, 7320*ms, 7660*ms), 500 * ms},
+		{30 * sec, 15 * sec, 8 * sec, schedule(3920*ms, 7320*ms, 7660*ms), 500 * ms},
+		{time.Hour, 0, 8 * sec, schedule(5280*ms, 7320*ms, 7660*ms), 500 * ms},
+		{time.Hour, 20 * time.Minute, 8 * sec, schedule(3920*ms, 7320*ms, 7660*ms), 500 * ms},
+		{30 * sec, 15 * sec, 0, schedule(0, 0, 0), 0},
+	} {
+		name := fmt.Sprintf("TTL %v, grace %v, %v left", c.ttl, c.grace, c.left)
+		policy := stop.NewPolicy(c.ttl, c.grace)
+		want(t, name, stop.NewPlanner(policy, 0, at(0), at(c.left)).Schedule(), c.want)
+		want(t, name+", next renewal", policy.RenewAfter(c.left), c.renewAfter)
+	}
+}
+
 // A store can grant a longer TTL than the one that --grace was checked against.
 func TestNoticeIsNeverNegative(t *testing.T) {
 	policy := stop.NewPolicy(30*sec, sec)
@@ -58,14 +82,14 @@ func TestNoticeIsNeverNegative(t *testing.T) {
 
 func TestRenewalMovesTheSchedule(t *testing.T) {
 	p := newPlanner(0)
-	want(t, "result", p.Renewed(at(40*sec)), schedule(30*sec, 38*sec, 39*sec))
+	want(t, "result", p.Renewed(at(10*sec), at(40*sec)), schedule(30*sec, 38*sec, 39*sec))
 	want(t, "schedule", p.Schedule(), schedule(30*sec, 38*sec, 39*sec))
 }
 
 func TestLateRenewalDoesNotCancelAStop(t *testing.T) {
 	p := newPlanner(0)
 	want(t, "cause", p.Terminating(at(20*sec)), stop.NotRenewed)
-	want(t, "schedule", p.Renewed(at(51*sec)), schedule(20*sec, 28*sec, 29*sec))
+	want(t, "schedule", p.Renewed(at(21*sec), at(51*sec)), schedule(20*sec, 28*sec, 29*sec))
 	want(t, "cause", p.Cause(), stop.NotRenewed)
 }
 
@@ -85,7 +109,7 @@ func TestLoss(t *testing.T) {
 	} {
 		p := newPlanner(0)
 		want(t, name, c.lose(p, at(c.now)), c.want)
-		want(t, name+", then renewed", p.Renewed(at(time.Minute)), c.want)
+		want(t, name+", then renewed", p.Renewed(at(30*sec), at(time.Minute)), c.want)
 		want(t, name+", cause", p.Terminating(at(c.now)), stop.Lost)
 	}
 }
@@ -98,7 +122,7 @@ func TestRevokedNoticeIsAtMostTheUsualOne(t *testing.T) {
 func TestMaxHold(t *testing.T) {
 	p := newPlanner(35 * sec)
 	want(t, "the deadline comes first", p.Schedule(), schedule(20*sec, 28*sec, 29*sec))
-	want(t, "--max-hold comes first", p.Renewed(at(60*sec)), schedule(35*sec, 43*sec, 45*sec))
+	want(t, "--max-hold comes first", p.Renewed(at(30*sec), at(60*sec)), schedule(35*sec, 43*sec, 45*sec))
 	want(t, "cause", p.Terminating(at(35*sec)), stop.MaxHold)
 	want(t, "then revoked", p.Revoked(at(36*sec)), schedule(35*sec, 36250*ms, 36500*ms))
 	want(t, "cause", p.Cause(), stop.Lost)
@@ -108,7 +132,7 @@ func TestMaxHoldIsNotBlamedForAFailedRenewal(t *testing.T) {
 	want(t, "reported late", newPlanner(35*sec).Terminating(at(36*sec)), stop.NotRenewed)
 
 	p := newPlanner(35 * sec)
-	p.Renewed(at(50 * sec))
+	p.Renewed(at(20*sec), at(50*sec))
 	want(t, "a renewal overtook the report", p.Terminating(at(20*sec)), stop.NotRenewed)
 }
 
@@ -128,7 +152,7 @@ func TestSupervisorDied(t *testing.T) {
 	}
 
 	p := newPlanner(0)
-	p.Renewed(at(50 * sec)) // overtakes the report of SIGTERM
+	p.Renewed(at(20*sec), at(50*sec)) // overtakes the report of SIGTERM
 	p.Terminating(at(20 * sec))
 	p.SupervisorDied(at(21 * sec))
 	want(t, "the first cause", p.Cause(), stop.NotRenewed)

@@ -11,7 +11,13 @@ const (
 //
 // A lock is renewed every third of its TTL, so about two thirds always remain unless
 // a renewal fails. The largest grace, half the TTL, leaves a sixth for retries.
+//
+// A renewal can leave less than the TTL: the store's session may be shorter, or the
+// response late. That time then takes the place of the TTL; see [Policy.Within].
 type Policy struct {
+	ttl       time.Duration
+	requested time.Duration // the grace that the user chose, or 0
+
 	// Grace is the time from SIGTERM to the deadline.
 	Grace time.Duration
 	// Lead is the time from SIGKILL to the deadline.
@@ -20,10 +26,27 @@ type Policy struct {
 
 // NewPolicy returns the policy for a TTL. A grace of 0 selects the default.
 func NewPolicy(ttl, grace time.Duration) Policy {
+	p := Policy{ttl: ttl, requested: grace, Grace: grace, Lead: min(ttl/12, maxLead)}
 	if grace == 0 {
-		grace = min(ttl/3, maxGrace)
+		p.Grace = min(ttl/3, maxGrace)
 	}
-	return Policy{Grace: grace, Lead: min(ttl/12, maxLead)}
+	return p
+}
+
+// Within returns the policy for a lock that has this much time left after a renewal.
+func (p Policy) Within(left time.Duration) Policy {
+	// The added fiftieth makes up for the drift margin, which every deadline lacks.
+	ttl := min(p.ttl, max(left+left/50, 0))
+	return NewPolicy(ttl, min(p.requested, ttl/2))
+}
+
+// RenewAfter returns how soon after a renewal that left this much time the next one must
+// be sent, so that the command survives a stall of the store. It aims at a stall of 30 %
+// of the TTL. If too little time is left for that, it comes as near as 16 renewals in
+// that time can.
+func (p Policy) RenewAfter(left time.Duration) time.Duration {
+	untilTerm := left - p.Within(left).Grace
+	return max(untilTerm-p.ttl/10*3, left/16)
 }
 
 // Notice returns the time from SIGTERM to SIGKILL.
