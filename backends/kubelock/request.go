@@ -15,6 +15,7 @@ import (
 
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/httpstall"
+	"github.com/go-dlm/dlm/internal/backend/intent"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
@@ -33,14 +34,21 @@ type client struct {
 	server    string
 	namespace string // for messages
 	stalls    httpstall.Detector
-	throttle  throttle
 	hanging   atomic.Int32
+	conns     connections
+	// A server refuses lists and watches while it fills its cache, as after a restart, and
+	// asks for a pause of up to 30s. It serves single Leases meanwhile, so that pause is
+	// kept apart.
+	throttle, listThrottle throttle
 }
 
 type request struct {
 	method, path string
 	body         any // encoded as JSON, unless it is nil
 }
+
+// lists reports whether the request is a list or a watch, the only reads with a query.
+func (r request) lists() bool { return r.method == http.MethodGet && strings.Contains(r.path, "?") }
 
 // object is a response that states its kind.
 type object interface{ kind() string }
@@ -86,7 +94,13 @@ func (c *client) call(ctx context.Context, req request, result object, kinds ...
 
 // send sends a request once. net/http repeats a write only if the server cannot have processed it.
 func (c *client) send(ctx context.Context, r request) (*http.Response, error) {
-	if err := c.throttle.wait(ctx); err != nil {
+	throttle := &c.throttle
+	err := throttle.wait(ctx)
+	if err == nil && r.lists() {
+		throttle = &c.listThrottle
+		err = throttle.wait(ctx)
+	}
+	if err != nil {
 		return nil, storeerr.NotApplied(err)
 	}
 	if c.hanging.Load() >= maxHanging {
@@ -94,10 +108,14 @@ func (c *client) send(ctx context.Context, r request) (*http.Response, error) {
 	}
 	var body []byte
 	if r.body != nil {
-		var err error
 		if body, err = json.Marshal(r.body); err != nil {
 			return nil, storeerr.NotApplied(err)
 		}
+	}
+	purpose, _ := intent.Of(ctx)
+	repeated := !purpose.Repeats.IsZero()
+	if repeated {
+		ctx = c.avoidSilentConnections(ctx, purpose.Repeats)
 	}
 	traced, trace := c.stalls.Trace(ctx)
 	req, err := http.NewRequestWithContext(traced, r.method, c.server+r.path, bytes.NewReader(body))
@@ -108,10 +126,14 @@ func (c *client) send(ctx context.Context, r request) (*http.Response, error) {
 	req.Header.Set("Content-Type", "application/json")
 	resp, err := c.do(req)
 	if err != nil {
-		trace.Abandon()
+		// A repeat is cancelled when the first request is answered, which shows no fault.
+		if !repeated || !errors.Is(contextError(ctx), context.Canceled) {
+			trace.Abandon()
+		}
 		return nil, transportError(ctx, err)
 	}
-	c.throttle.observe(resp)
+	c.conns.observe(resp)
+	throttle.observe(resp)
 	return resp, nil
 }
 

@@ -8,16 +8,22 @@ import (
 	"sync"
 	"time"
 
+	"github.com/go-dlm/dlm/internal/backend/intent"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
-// maxPause bounds Retry-After, so that one bad response cannot stop a client for days.
-const maxPause = 5 * time.Minute
+const (
+	// maxPause bounds Retry-After, so that one bad response cannot stop a client for days.
+	maxPause = 5 * time.Minute
+	// maxUrgentPause is the longest pause for a request that a lock or a ticket depends on.
+	maxUrgentPause = time.Second
+)
 
-// throttle holds all requests back until the latest Retry-After has passed.
+// throttle holds requests back until the latest Retry-After has passed.
 type throttle struct {
-	mu    sync.Mutex
-	until time.Time
+	mu      sync.Mutex
+	refused time.Time // when a response last asked for a pause
+	until   time.Time
 }
 
 func (t *throttle) observe(resp *http.Response) {
@@ -27,25 +33,44 @@ func (t *throttle) observe(resp *http.Response) {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if until := time.Now().Add(pause); until.After(t.until) {
+	t.refused = time.Now()
+	if until := t.refused.Add(pause); until.After(t.until) {
 		t.until = until
 	}
 }
 
-func (t *throttle) remaining() time.Duration {
+// remaining returns how much longer a request must wait. An urgent one gives the server
+// a short pause, and keeps most of its time for attempts.
+func (t *throttle) remaining(request intent.Intent) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return time.Until(t.until)
+	pause := time.Until(t.until)
+	if !request.Urgent {
+		return pause
+	}
+	pause = min(pause, maxUrgentPause-time.Since(t.refused))
+	if !request.Deadline.IsZero() {
+		pause = min(pause, time.Until(request.Deadline)/4)
+	}
+	return pause
 }
 
-// wait returns nil when a request may be sent. It fails at once if the pause outlasts ctx.
+// wait returns nil when a request may be sent. It fails at once if the pause outlasts the
+// request's callers.
 func (t *throttle) wait(ctx context.Context) error {
-	for pause := t.remaining(); pause > 0 && ctx.Err() == nil; pause = t.remaining() {
-		if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) <= pause {
+	request, ok := intent.Of(ctx)
+	if !ok {
+		request.Deadline, _ = ctx.Deadline()
+	}
+	for pause := t.remaining(request); pause > 0 && ctx.Err() == nil; pause = t.remaining(request) {
+		if !request.Deadline.IsZero() && time.Until(request.Deadline) <= pause {
 			detail := fmt.Sprintf("the API server or a proxy asked for a pause (Retry-After), which lasts another %v", pause.Round(time.Millisecond))
 			return &ServerError{Problem: ProblemThrottled, Detail: detail}
 		}
 		_ = task.Sleep(ctx, pause) // the loop ends with ctx
+		if request.Urgent {
+			break // further refusals of other requests must not keep it waiting
+		}
 	}
 	return contextError(ctx)
 }

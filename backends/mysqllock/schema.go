@@ -107,7 +107,7 @@ func (s *store) createSchema(ctx context.Context) error {
 
 // administer runs DDL, but not on a replica, where an administrator could.
 func (s *store) administer(ctx context.Context, text, privilege string) error {
-	return s.withConn(ctx, func(c *sql.Conn) error {
+	return s.withConn(ctx, func(ctx context.Context, c *sql.Conn) error {
 		row, err := queryRow(ctx, c, "SELECT "+isReadOnly+" LIMIT 1"+toPrimary)
 		if err != nil {
 			return err

@@ -11,6 +11,7 @@ import (
 
 	"github.com/go-sql-driver/mysql"
 
+	"github.com/go-dlm/dlm/internal/backend/intent"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
@@ -27,18 +28,25 @@ type pool struct {
 	db *sql.DB
 	// generation counts the calls of closeIdle.
 	generation atomic.Int64
+	statements statements
 }
 
 // withConn calls use with one connection, so that database/sql repeats nothing, and
 // classifies its error.
-func (p *pool) withConn(ctx context.Context, use func(*sql.Conn) error) error {
+func (p *pool) withConn(ctx context.Context, use func(context.Context, *sql.Conn) error) error {
+	if purpose, _ := intent.Of(ctx); !purpose.Repeats.IsZero() {
+		p.avoidSilentConnections(purpose.Repeats)
+	}
 	c, err := p.borrow(ctx)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
 	generation, start := p.generation.Load(), time.Now()
-	if err = classify(ctx, use(c)); err == nil {
+	ctx, end := p.statements.begin(ctx)
+	defer end()
+	if err = classify(ctx, use(ctx, c)); err == nil {
+		p.statements.markAnswered()
 		return nil
 	}
 	silent := errors.Is(err, context.DeadlineExceeded) && time.Since(start) >= minSilence
@@ -84,7 +92,7 @@ func discard(c *sql.Conn) {
 
 // query runs a statement that needs no guard.
 func (p *pool) query(ctx context.Context, text string) (rows [][]string, err error) {
-	err = p.withConn(ctx, func(c *sql.Conn) (err error) {
+	err = p.withConn(ctx, func(ctx context.Context, c *sql.Conn) (err error) {
 		rows, err = queryRows(ctx, c, text)
 		return err
 	})

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver/cas"
+	"github.com/go-dlm/dlm/internal/backend/intent"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
@@ -162,7 +163,7 @@ func (s *store) run(ctx context.Context, st statement) (r result, err error) {
 	if err != nil {
 		return r, err
 	}
-	err = s.withConn(ctx, func(c *sql.Conn) (err error) {
+	err = s.withConn(ctx, func(ctx context.Context, c *sql.Conn) (err error) {
 		r, err = g.run(ctx, c, st)
 		return err
 	})
@@ -174,11 +175,14 @@ func (s *store) verified(ctx context.Context) (*guard, error) {
 	if g := s.guard.Load(); g != nil {
 		return g, nil
 	}
-	select {
-	case s.verifying <- struct{}{}:
-		defer func() { <-s.verifying }()
-	case <-ctx.Done():
-		return nil, notSent(ctx, errors.New("the check of the server has not finished"))
+	// A repeat must not wait for the request that it repeats.
+	if purpose, _ := intent.Of(ctx); purpose.Repeats.IsZero() {
+		select {
+		case s.verifying <- struct{}{}:
+			defer func() { <-s.verifying }()
+		case <-ctx.Done():
+			return nil, notSent(ctx, errors.New("the check of the server has not finished"))
+		}
 	}
 	if g := s.guard.Load(); g != nil {
 		return g, nil

@@ -18,6 +18,7 @@ import (
 
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/intent"
 	"github.com/go-dlm/dlm/internal/setting"
 	"github.com/go-dlm/dlm/internal/storeurl"
 )
@@ -26,7 +27,7 @@ func init() { dlmurl.Register(parseURL, "mysql", "mariadb") }
 
 const (
 	defaultPoolSize = 16
-	// connectTimeout applies when database/sql connects without a deadline.
+	// connectTimeout applies when database/sql connects in the background.
 	connectTimeout = 5 * time.Second
 )
 
@@ -226,7 +227,8 @@ func takeDriverParams(u *storeurl.URL) *mysql.Config {
 // Connect implements driver.Connector. It reads the password and certificate files again.
 func (m *mysqlURL) Connect(ctx context.Context) (_ sqldriver.Conn, err error) {
 	defer pkg.Recover(&err) // the driver panics on some malformed greetings
-	if _, ok := ctx.Deadline(); !ok {
+	_, hasDeadline := ctx.Deadline()
+	if _, forCall := intent.Of(ctx); !hasDeadline && !forCall {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, cmp.Or(m.config.Timeout, connectTimeout))
 		defer cancel()

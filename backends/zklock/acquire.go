@@ -45,8 +45,18 @@ func (b *Backend) Acquire(ctx context.Context, req driver.Request) (driver.Lease
 	if size > maxNodeBytes {
 		return driver.Lease{}, pkg.Invalidf("key and owner need a path of %d bytes, the limit is %d", size, maxNodeBytes)
 	}
-	a := &acquisition{ctx: ctx, b: b, req: req, kind: tickets.Kind{Mode: req.Mode, Limit: req.Limit}, start: time.Now()}
-	return withTicket(ctx, b, ticketID{req.Key, req.Owner}, size, func(t *ticket) (driver.Lease, error) {
+	start, id := time.Now(), ticketID{req.Key, req.Owner}
+	b.mu.Lock()
+	isNew := b.sessionOf(id) == nil
+	b.mu.Unlock()
+	if isNew {
+		if err := b.enterGate(ctx); err != nil {
+			return driver.Lease{}, err
+		}
+		defer b.gate.Leave()
+	}
+	a := &acquisition{ctx: ctx, b: b, req: req, kind: tickets.Kind{Mode: req.Mode, Limit: req.Limit}, start: start}
+	return withTicket(ctx, b, id, size, func(t *ticket) (driver.Lease, error) {
 		a.s, a.t = t.s, t
 		lease, err := a.run()
 		return lease, a.outcome(err)

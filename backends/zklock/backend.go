@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"sync/atomic"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/driver/flow"
 	"github.com/go-dlm/dlm/internal/backend/events"
+	"github.com/go-dlm/dlm/internal/backend/gate"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
@@ -24,6 +26,8 @@ type Backend struct {
 	tasks       *task.Group
 	hub         events.Hub
 	createTurns *flow.Turns
+	gate        gate.Gate
+	silences    silences
 	clock       atomic.Pointer[clockSample]
 	// loginRefused is set if the latest response said that authentication is missing or refused.
 	loginRefused atomic.Bool
@@ -59,7 +63,7 @@ func New(servers []string, opts *Options) (*Backend, error) {
 		return nil, err
 	}
 	b := &Backend{
-		servers: list, opts: o, root: o.Chroot + o.Root, tasks: task.NewGroup(), createTurns: flow.NewTurns(1),
+		servers: list, opts: o, root: o.Chroot + o.Root, tasks: task.NewGroup(), gate: gate.Gate{Width: gateWidth}, createTurns: flow.NewTurns(1),
 		changed: make(chan struct{}), calls: make(map[ticketID]chan struct{}),
 	}
 	b.mu.Lock()
@@ -115,6 +119,18 @@ func (b *Backend) checkOpen(ctx context.Context) error {
 		return driver.ErrClosed
 	}
 	return storeerr.NotApplied(ctx.Err())
+}
+
+// gateWidth is how many new acquisitions and reads of a key a backend works on at once. A
+// session's requests are served in order, so all of them delay its heartbeats.
+const gateWidth = 128
+
+// enterGate waits for a place. After success, the caller must leave b.gate.
+func (b *Backend) enterGate(ctx context.Context) error {
+	if b.gate.Enter(ctx.Done()) {
+		return nil
+	}
+	return storeerr.NotApplied(fmt.Errorf("zklock: %d earlier calls are in progress: %w", gateWidth, b.withOutage(ctx.Err())))
 }
 
 // detached waits for f until ctx ends. The client takes no context, so f may

@@ -23,6 +23,10 @@ const (
 // so their TTL and Remaining are zero. Held and Waiting use the leader's clock,
 // and are zero if it cannot be read.
 func (b *Backend) Inspect(ctx context.Context, key string) (driver.KeyInfo, error) {
+	if err := b.enterGate(ctx); err != nil {
+		return driver.KeyInfo{}, err
+	}
+	defer b.gate.Leave()
 	return onSession(ctx, b, nil, func(s *session) (driver.KeyInfo, error) {
 		if err := s.sync(); err != nil {
 			return driver.KeyInfo{}, err

@@ -41,6 +41,7 @@ type session struct {
 	life         lifetime
 	socket       *socket // the latest connection
 	dialFailures int     // since the session was last usable
+	dialTimeouts int     // how many of the latest failures were timeouts
 	dialErr      error
 	connected    bool
 	downSince    time.Time // when an established session lost its connection
@@ -129,7 +130,7 @@ func (s *session) handshakeDone() {
 
 // setConnected lets calls use the session. The mutex is held.
 func (s *session) setConnected() {
-	s.connected, s.dialFailures, s.authErr = true, 0, nil
+	s.connected, s.dialFailures, s.dialTimeouts, s.authErr = true, 0, 0, nil
 	s.b.sessionsChanged()
 	s.b.hub.Broadcast(driver.Event{Kind: driver.EventUp})
 }

@@ -65,15 +65,27 @@ func (s *session) redialPause() time.Duration {
 	return min(minRedialPause<<min(rounds, 10), maxRedialPause)
 }
 
+// dialLimits returns the time for an attempt to connect, and for that and the handshake. A
+// hung server must leave enough of the session to try another, so both are short until all
+// servers have timed out in a row. The servers may then be only slow.
+func (s *session) dialLimits(clientLimit time.Duration) (connect, handshake time.Duration) {
+	s.b.mu.Lock()
+	defer s.b.mu.Unlock()
+	limit := min(max(s.b.opts.SessionTimeout/10, 250*time.Millisecond), 5*time.Second)
+	if s.dialTimeouts >= len(s.b.servers) {
+		return 2 * limit, 4 * limit
+	}
+	return min(clientLimit, limit), 2 * limit
+}
+
 // dial is the client's [zk.Dialer].
 func (s *session) dial(network, addr string, timeout time.Duration) (net.Conn, error) {
 	if err := task.Sleep(s.ctx, s.redialPause()); err != nil {
 		return nil, err
 	}
-	// A hung server must leave enough of the session to try another.
-	limit := min(max(s.b.opts.SessionTimeout/10, 250*time.Millisecond), 5*time.Second)
 	start := time.Now()
-	conn, err := s.b.connect(network, addr, min(timeout, limit))
+	connectLimit, handshakeLimit := s.dialLimits(timeout)
+	conn, err := s.b.connect(network, addr, connectLimit)
 	if err != nil {
 		return nil, s.dialFailed(fmt.Errorf("%s: %w", addr, err))
 	}
@@ -82,7 +94,7 @@ func (s *session) dial(network, addr string, timeout time.Duration) (net.Conn, e
 	if s.ended() {
 		return nil, errors.Join(zk.ErrClosing, conn.Close())
 	}
-	s.socket = &socket{Conn: conn, s: s, dialed: start, handshakeDeadline: start.Add(2 * limit)}
+	s.socket = &socket{Conn: conn, s: s, dialed: start, handshakeDeadline: start.Add(handshakeLimit)}
 	return s.socket, nil
 }
 
@@ -90,6 +102,10 @@ func (s *session) dialFailed(err error) error {
 	s.b.mu.Lock()
 	defer s.b.mu.Unlock()
 	s.dialErr = err
+	s.dialTimeouts++
+	if timeout, ok := errors.AsType[net.Error](err); !ok || !timeout.Timeout() {
+		s.dialTimeouts = 0
+	}
 	return err
 }
 
@@ -147,7 +163,9 @@ func (c *socket) silence() time.Duration {
 
 func (c *socket) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	c.unanswered.Store(nil)
+	if since := c.unanswered.Swap(nil); since != nil && err == nil {
+		c.s.b.silences.record(time.Since(*since))
+	}
 	if len(c.header) == headerLen {
 		c.observeRefusal(p[:n])
 		return n, err

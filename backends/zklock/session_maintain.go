@@ -42,7 +42,7 @@ func (s *session) maintain(now time.Time) {
 	case !s.connected:
 	case !s.maintaining:
 		s.startRequests(s.dueRequests(now), now)
-	case now.Sub(s.lastProgress) > max(s.life.timeout/5, minSilence):
+	case now.Sub(s.lastProgress) > s.patience(max(s.life.timeout/5, minSilence)):
 		// The client detects a hung server only after two thirds of the timeout,
 		// too late to keep the locks through another server.
 		s.b.tasks.Go(s.socket.disconnect)

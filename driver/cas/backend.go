@@ -8,13 +8,18 @@ import (
 
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/events"
+	"github.com/go-dlm/dlm/internal/backend/gate"
 	"github.com/go-dlm/dlm/internal/backend/lockrules"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
-// closeTimeout bounds the cleanup in Close.
-const closeTimeout = time.Second
+const (
+	// closeTimeout bounds the cleanup in Close.
+	closeTimeout = time.Second
+	// gateWidth is how many new acquisitions and reads a backend works on at once.
+	gateWidth = 32
+)
 
 // Backend is a [driver.Backend] on a [Store]. It is safe for concurrent use. Concurrent
 // calls for one key share a write.
@@ -32,8 +37,9 @@ type Backend struct {
 	sweeps *task.Group // may go on during Close
 	hub    events.Hub
 	tokens tokenSource
-	// roundTrip is the duration of the last read of a key.
-	roundTrip atomic.Int64
+	gate   gate.Gate
+	// readTime and writeTime are the durations of the last successful requests.
+	readTime, writeTime atomic.Int64
 
 	mu       sync.Mutex
 	keys     map[string]*key
@@ -61,7 +67,8 @@ func New(store Store, opts Options) (*Backend, error) {
 	return &Backend{
 		store: store, opts: opts, name: storeerr.Package(opts.Name), id: newID(), start: time.Now(),
 		life: lockrules.TicketLife(opts.LivenessWindow), tasks: task.NewGroup(), sweeps: task.NewGroup(),
-		tokens: tokenSource{turn: make(chan struct{}, 1)}, keys: make(map[string]*key),
+		tokens: tokenSource{turn: make(chan struct{}, 1), overdue: make(chan struct{}, 1)},
+		gate:   gate.Gate{Width: gateWidth}, keys: make(map[string]*key),
 	}, nil
 }
 

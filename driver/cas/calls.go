@@ -11,8 +11,13 @@ import (
 	"github.com/go-dlm/dlm/driver"
 )
 
-// maxConcurrent bounds the requests of one renewal batch or cleanup.
-const maxConcurrent = 16
+const (
+	// maxConcurrent bounds the requests of one renewal batch or cleanup.
+	maxConcurrent = 16
+	// slowRenewal is when a renewal stops counting towards maxConcurrent. On a slow store,
+	// the last locks of a batch would otherwise expire before their turn.
+	slowRenewal = 250 * time.Millisecond
+)
 
 // Acquire implements [driver.Backend]. If a crowd's writes take up a quarter of the
 // context's time, it can refuse a held key without a ticket.
@@ -62,11 +67,11 @@ func (b *Backend) Extend(ctx context.Context, batch []driver.Renewal) {
 	for i := range batch {
 		byKey[batch[i].Lease.Key] = append(byKey[batch[i].Lease.Key], &batch[i])
 	}
-	forEach(slices.Collect(maps.Keys(byKey)), func(key string) {
+	forEach(slices.Collect(maps.Keys(byKey)), slowRenewal, func(key string) {
 		var calls []*call
 		for _, renewal := range byKey[key] {
 			lease := renewal.Lease
-			calls = append(calls, &call{owner: lease.Owner, renewal: true, apply: func(s *step) result {
+			calls = append(calls, &call{owner: lease.Owner, renewal: true, granted: true, apply: func(s *step) result {
 				return result{err: s.rules.Extend(lease)}
 			}})
 		}
@@ -78,14 +83,14 @@ func (b *Backend) Extend(ctx context.Context, batch []driver.Renewal) {
 
 // Release implements [driver.Backend].
 func (b *Backend) Release(ctx context.Context, lease driver.Lease) error {
-	return b.do(ctx, lease.Key, &call{owner: lease.Owner, apply: func(s *step) result {
+	return b.do(ctx, lease.Key, &call{owner: lease.Owner, granted: lease.Token != 0, apply: func(s *step) result {
 		return result{err: s.rules.Release(lease)}
 	}})[0].err
 }
 
 // Downgrade implements [driver.Downgrader].
 func (b *Backend) Downgrade(ctx context.Context, lease driver.Lease) error {
-	return b.do(ctx, lease.Key, &call{owner: lease.Owner, apply: func(s *step) result {
+	return b.do(ctx, lease.Key, &call{owner: lease.Owner, granted: true, apply: func(s *step) result {
 		return result{err: s.rules.Downgrade(lease)}
 	}})[0].err
 }
@@ -98,8 +103,9 @@ func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) ([]
 	return r.removed, r.err
 }
 
-// forEach calls f for each item, up to maxConcurrent at a time.
-func forEach[T any](items []T, f func(T)) {
+// forEach calls f for each item, up to maxConcurrent at a time. A call counts for no longer
+// than limit.
+func forEach[T any](items []T, limit time.Duration, f func(T)) {
 	if len(items) == 1 {
 		f(items[0])
 		return
@@ -109,7 +115,9 @@ func forEach[T any](items []T, f func(T)) {
 	for _, item := range items {
 		slots <- struct{}{}
 		running.Go(func() {
-			defer func() { <-slots }()
+			free := sync.OnceFunc(func() { <-slots })
+			defer free()
+			defer time.AfterFunc(limit, free).Stop()
 			f(item)
 		})
 	}

@@ -59,7 +59,7 @@ func (b *Backend) deleteRecords(ctx context.Context, records []Record) {
 		defer b.name.Recover(&err)
 		return b.store.Delete(ctx, rec.Key, rec.Version)
 	}
-	forEach(records, func(rec Record) {
+	forEach(records, sweepInterval, func(rec Record) {
 		if ctx.Err() == nil {
 			if err := remove(rec); err != nil && !errors.Is(err, ErrConflict) {
 				cancel()

@@ -20,17 +20,21 @@ const (
 	// writesBeforePause is how many writes may pass an overdue renewal before waiters pause.
 	writesBeforePause = 8
 	longestPause      = time.Second
-	// A store is slow if a read takes slowRoundTrip, and a sixth of a planned pause. A waiter
+	// A store is slow if a request takes slowRoundTrip, and a sixth of a planned pause. A waiter
 	// then gives way to a renewal for up to slowPauseRoundTrips.
 	slowRoundTrip       = 100 * time.Millisecond
 	slowPauseRoundTrips = 12
 )
 
 // paddedLife is how long a ticket at the front is stored for. What exceeds its life lets
-// a waiter skip a refresh, and makes a liveness window in all.
+// a waiter skip a refresh, and makes a liveness window in all. On a store so slow that
+// refreshes would follow each other without a gap, and shut the holder out, it is longer.
 func (b *Backend) paddedLife(life time.Duration) time.Duration {
 	if b.exactTickets {
 		return life
+	}
+	if roundTrip := b.roundTrip(); roundTrip > max(life/8, slowRoundTrip) {
+		return life + life/3 + min(4*roundTrip, 2*life)
 	}
 	return life + life/3
 }
@@ -132,7 +136,7 @@ func (s *step) pause() (d time.Duration) {
 // slowPause is the pause on an overloaded store, where a planned one would end before the
 // waiters have read of it. Each then gives way by itself, from the time that the renewal is due.
 func (s *step) slowPause(e *entry) time.Duration {
-	roundTrip := time.Duration(s.b.roundTrip.Load())
+	roundTrip := s.b.roundTrip()
 	if e.Unconfirmed || e.Client == s.b.id || roundTrip < max(e.pauseLength()/6, slowRoundTrip) {
 		return 0
 	}

@@ -20,6 +20,13 @@
 // Waiters write to the holder's record. They write less often the longer the queue is,
 // and all pause while a renewal is overdue, so they cannot cost the holder its lock.
 //
+// # Slow stores
+//
+// A call that times out leaves its request open for a while, so a retry continues where the
+// call stopped. If the request still has no response, the retry sends it again beside the
+// first. New acquisitions and reads share a limit of 32 at a time. Renewals, releases and
+// waiters' refreshes do not wait for them.
+//
 // # Fencing token
 //
 // A key draws its tokens in blocks from the record [FloorKey], so they keep rising after

@@ -14,6 +14,10 @@ func (b *Backend) Inspect(ctx context.Context, key string) (driver.KeyInfo, erro
 	if err := b.check(ctx); err != nil || key == FloorKey {
 		return driver.KeyInfo{}, err
 	}
+	if !b.gate.Enter(ctx.Done()) {
+		return driver.KeyInfo{}, b.check(ctx)
+	}
+	defer b.gate.Leave()
 	v, err := b.read(ctx, key, b.cachedView(key))
 	if err != nil {
 		return driver.KeyInfo{}, err
@@ -29,6 +33,10 @@ func (b *Backend) List(ctx context.Context, prefix, after string, limit int) (li
 	if limit <= 0 {
 		limit = lockrules.DefaultListLimit
 	}
+	if !b.gate.Enter(ctx.Done()) {
+		return nil, b.check(ctx)
+	}
+	defer b.gate.Leave()
 	asked := b.now()
 	err = b.scan(ctx, prefix, after, max(limit, 100), func(page []Record) bool {
 		for _, rec := range page {

@@ -17,7 +17,9 @@ import (
 type key struct {
 	b     *Backend
 	name  string
-	hurry chan struct{} // ends the writer's backoff
+	hurry chan struct{} // ends the writer's backoff, or its wait at the gate
+	// overdue asks the writer to repeat its request in flight; see send.
+	overdue chan struct{}
 
 	// Backend.mu guards these fields.
 	view          *view // nil until the first response
@@ -38,6 +40,7 @@ type key struct {
 type call struct {
 	owner, manager           string
 	enqueue, renewal, forced bool
+	granted                  bool // the caller holds a lock
 	// patience is a quarter of the call's time if it may be refused without a ticket, or 0.
 	patience time.Duration
 	apply    func(*step) result
@@ -45,6 +48,9 @@ type call struct {
 	ctx  context.Context
 	made time.Duration
 	done chan result // capacity 1
+	// repeat is set for a renewal that was made while another of the same lock was waiting.
+	repeat bool
+	sent   bool // it has been part of a write; Backend.mu guards it
 }
 
 // deliver passes on a call's first result.
@@ -99,15 +105,19 @@ func (b *Backend) submit(ctx context.Context, name string, calls []*call) (*key,
 	defer b.mu.Unlock()
 	k := b.keys[name]
 	if k == nil {
-		k = &key{b: b, name: name, hurry: make(chan struct{}, 1)}
+		k = &key{b: b, name: name, hurry: make(chan struct{}, 1), overdue: make(chan struct{}, 1)}
 		b.keys[name] = k
 		b.cleaning = b.cleaning || b.tasks.Go(b.clean)
 	}
 	for _, c := range calls {
 		//lint:ignore fatcontext it is stored, not wrapped
 		c.ctx, c.made, c.done = ctx, b.now(), make(chan result, 1)
+		c.repeat = k.repeatsRenewal(c)
+		if k.attempt != nil && (k.attempt.late || c.repeat) {
+			task.Signal(k.overdue)
+		}
 		k.calls = append(k.calls, c)
-		if k.writing && k.view != nil && k.view.hasGrant(c.owner) {
+		if k.writing && (c.granted || k.view != nil && k.view.hasGrant(c.owner)) {
 			task.Signal(k.hurry)
 		}
 	}
@@ -115,19 +125,54 @@ func (b *Backend) submit(ctx context.Context, name string, calls []*call) (*key,
 	return k, nil
 }
 
-// abandon removes calls whose context has ended with err, and returns their error.
+// repeatsRenewal reports whether a renewal of the same lock is still waiting. The mutex is held.
+func (k *key) repeatsRenewal(c *call) bool {
+	return c.renewal && slices.ContainsFunc(k.calls, func(other *call) bool { return other.renewal && other.owner == c.owner })
+}
+
+// isUrgent reports whether a lock or a ticket depends on a call. The mutex is held.
+func (k *key) isUrgent(c *call) bool {
+	return c.granted || k.view != nil && (k.view.hasGrant(c.owner) || k.view.hasTicket(c.owner))
+}
+
+// abandon removes calls whose context has ended with err, and returns their error. The
+// request in flight goes on, because a retry can build on its response.
 func (k *key) abandon(calls []*call, err error) error {
 	k.b.mu.Lock()
 	defer k.b.mu.Unlock()
 	k.remove(calls)
-	// A renewal that timed out must not find the same request in its way when it is repeated.
-	if a := k.attempt; a != nil && (calls[0].renewal || !slices.ContainsFunc(a.calls, k.isPending)) {
-		a.cancel(err)
+	if a := k.attempt; a != nil {
+		k.markLate(a)
 	}
 	if k.conflicts > 1 {
-		return fmt.Errorf("%s: other clients changed key %q first, %d times: %w", k.b.name, k.name, k.conflicts, err)
+		err = fmt.Errorf("%s: other clients changed key %q first, %d times: %w", k.b.name, k.name, k.conflicts, err)
+	}
+	if !slices.ContainsFunc(calls, func(c *call) bool { return c.sent }) {
+		return storeerr.NotApplied(err)
 	}
 	return err
+}
+
+// markLate notes that a caller has given up during an attempt. The attempt ends if the key
+// has no calls after lingerTime. The mutex is held.
+func (k *key) markLate(a *attempt) {
+	a.late = true
+	if !slices.ContainsFunc(a.calls, k.isPending) {
+		task.Signal(k.hurry)
+		if len(k.calls) > 0 {
+			task.Signal(k.overdue)
+		}
+	}
+	if a.linger != nil {
+		a.linger.Stop()
+	}
+	a.linger = time.AfterFunc(lingerTime, func() {
+		k.b.mu.Lock()
+		defer k.b.mu.Unlock()
+		if len(k.calls) == 0 {
+			a.cancel(context.DeadlineExceeded)
+		}
+	})
 }
 
 // isPending reports whether a call's caller still waits. The mutex is held.
@@ -146,7 +191,7 @@ func (k *key) finish(a *attempt, err error) {
 	k.conflicts = 0
 	for i, c := range a.calls {
 		if err != nil {
-			c.deliver(result{err: a.errorFor(c, err)})
+			c.deliver(result{err: a.explain(err)})
 			continue
 		}
 		if r := a.results[i]; c.enqueue && errors.Is(r.err, driver.ErrHeld) {

@@ -18,7 +18,8 @@ var ErrConflict = errors.New("the record was changed by another client")
 // Store keeps one record per key. Keys are UTF-8 strings of up to 512 bytes, and
 // differ if their bytes differ. All methods are safe for concurrent use, and return
 // promptly when their context ends. After a timeout, [context.Cause] matches
-// [context.DeadlineExceeded].
+// [context.DeadlineExceeded]. A request without a response may be sent again while the
+// first is still open, and must not wait for it.
 //
 // An error that guarantees that the request had no effect matches
 // [driver.ErrNotApplied], or is a [*driver.RefusedError]. After any other error, a write

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
 const (
@@ -28,6 +29,8 @@ type reservation struct {
 // tokenSource lets the keys of one backend share a write of the floor.
 type tokenSource struct {
 	turn chan struct{} // capacity 1; holds a value during a write
+	// overdue asks for the request of the current turn to be repeated; see send.
+	overdue chan struct{}
 
 	mu      sync.Mutex
 	pending []*tokenRequest
@@ -40,7 +43,7 @@ type tokenRequest struct {
 
 // reserve returns a block of at least count tokens for the record of v. They are above
 // those of all its earlier incarnations, whose blocks were reserved before it existed.
-func (b *Backend) reserve(ctx context.Context, v *view, count int64) (reservation, error) {
+func (b *Backend) reserve(ctx context.Context, v *view, count int64, overdue <-chan struct{}) (reservation, error) {
 	t, request := &b.tokens, &tokenRequest{above: v.LastToken, count: count + blockSize}
 	t.mu.Lock()
 	t.pending = append(t.pending, request)
@@ -50,6 +53,7 @@ func (b *Backend) reserve(ctx context.Context, v *view, count int64) (reservatio
 		defer t.mu.Unlock()
 		t.pending = slices.DeleteFunc(t.pending, func(r *tokenRequest) bool { return r == request })
 	}()
+	defer t.forward(overdue)()
 	select {
 	case t.turn <- struct{}{}:
 		defer func() { <-t.turn }()
@@ -65,9 +69,25 @@ func (b *Backend) reserve(ctx context.Context, v *view, count int64) (reservatio
 	return reservation{v.Incarnation, request.first, block{request.first + request.count - 1, v.server, life}}, nil
 }
 
+// forward passes a key's signals on to the current turn, which may be another key's.
+func (t *tokenSource) forward(overdue <-chan struct{}) (stop func()) {
+	stopped := make(chan struct{})
+	go func() {
+		for {
+			select {
+			case <-overdue:
+				task.Signal(t.overdue)
+			case <-stopped:
+				return
+			}
+		}
+	}()
+	return func() { stopped <- struct{}{} }
+}
+
 // raiseFloor serves all pending requests. It runs during a turn.
 func (b *Backend) raiseFloor(ctx context.Context) error {
-	rec, err := b.store.Get(ctx, FloorKey)
+	rec, err := send(ctx, b, b.tokens.overdue, func(ctx context.Context) (Record, error) { return b.store.Get(ctx, FloorKey) })
 	if err != nil {
 		return err
 	}
@@ -95,7 +115,7 @@ func (b *Backend) raiseFloor(ctx context.Context) error {
 	if f.header = newHeader(); sweep || now < lastSweep {
 		f.Swept = now
 	}
-	if _, err := b.store.Put(ctx, rec.Version, Write{Key: FloorKey, Data: encode(&f), ID: f.Write}); err != nil {
+	if _, err := b.write(ctx, b.tokens.overdue, rec.Version, Write{Key: FloorKey, Data: encode(&f), ID: f.Write}); err != nil {
 		return err
 	}
 	for i, r := range requests {

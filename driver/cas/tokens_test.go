@@ -150,7 +150,7 @@ func TestRequestsPerCall(t *testing.T) {
 func TestNewKeysShareTheFloor(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		const keys = 100
+		const keys, floorWrites = 100, 4 // a backend works on 32 new keys at once
 		s := newServer()
 		b := open(t, &conn{server: s, delay: time.Millisecond}, cas.Options{})
 		tokens := make([]int64, keys)
@@ -165,7 +165,7 @@ func TestNewKeysShareTheFloor(t *testing.T) {
 		}
 		callers.Wait()
 		slices.Sort(tokens)
-		if requests, _ := s.count(); requests != 3*keys+2 || len(slices.Compact(tokens)) != keys {
+		if requests, _ := s.count(); requests != 3*keys+2*floorWrites || len(slices.Compact(tokens)) != keys {
 			t.Errorf("%d requests gave the tokens %v", requests, tokens)
 		}
 	})

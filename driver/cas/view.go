@@ -23,7 +23,7 @@ func (b *Backend) read(ctx context.Context, key string, previous *view) (*view, 
 		return nil, err
 	}
 	rec.Key = key
-	b.roundTrip.Store(int64(b.now() - asked))
+	b.readTime.Store(int64(b.now() - asked))
 	return b.newView(rec, asked, previous)
 }
 
@@ -87,6 +87,10 @@ func (v *view) vacant(now time.Duration) bool {
 
 func (v *view) hasGrant(owner string) bool {
 	return slices.ContainsFunc(v.Grants, func(e entry) bool { return e.Owner == owner })
+}
+
+func (v *view) hasTicket(owner string) bool {
+	return slices.ContainsFunc(v.Tickets, func(e entry) bool { return e.Owner == owner })
 }
 
 // otherHolders counts the clients that have a grant, except this one.

@@ -116,7 +116,7 @@ func (k *key) watch(ctx context.Context, watcher Watcher) (err error) {
 
 func (k *key) poll(ctx context.Context) (err error) {
 	defer k.b.name.Recover(&err)
-	ctx, cancel := context.WithTimeout(ctx, max(k.b.life/3, time.Second))
+	ctx, cancel := context.WithTimeout(ctx, max(k.b.life, lingerTime))
 	defer cancel()
 	v, err := k.b.read(ctx, k.name, k.b.cachedView(k.name))
 	if err == nil {

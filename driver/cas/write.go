@@ -3,14 +3,18 @@ package cas
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"slices"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/intent"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
+	"github.com/go-dlm/dlm/internal/backend/task"
 )
+
+// lingerTime is how long a request stays open for a retry after its last caller has left.
+const lingerTime = 5 * time.Second
 
 // attempt is one try to serve a key's calls with a single write.
 type attempt struct {
@@ -18,9 +22,15 @@ type attempt struct {
 	cancel context.CancelCauseFunc
 	calls  []*call                  // changed only under Backend.mu
 	asked  map[string]time.Duration // when each local waiter last asked
+	urgent bool                     // a lock or a ticket depends on it
 
-	fresh   bool  // the view was read after the calls were made
-	view    *view // to which the calls were last applied
+	// Backend.mu guards these fields; see markLate.
+	late   bool
+	linger *time.Timer
+
+	began   time.Duration // when it passed the gate
+	fresh   bool          // the view was read after the calls were made
+	view    *view         // to which the calls were last applied
 	at      time.Duration
 	results []result
 	writeID string
@@ -29,8 +39,12 @@ type attempt struct {
 	pause  time.Duration
 }
 
-// errPaused ends an attempt that must give way to an overdue renewal.
-var errPaused = errors.New("paused")
+var (
+	// errPaused ends an attempt that must give way to an overdue renewal.
+	errPaused = errors.New("paused")
+	// errOutdated ends an attempt whose calls are no longer those to serve next.
+	errOutdated = errors.New("outdated")
+)
 
 // serve is the writer.
 func (k *key) serve() {
@@ -40,21 +54,27 @@ func (k *key) serve() {
 		if a == nil {
 			return
 		}
-		started := k.b.now()
 		err := k.try(a, failed)
 		end()
 		switch {
+		case errors.Is(err, errOutdated):
+			if a.fresh {
+				failed = nil
+			}
 		case errors.Is(err, errPaused):
 			failed = a
 			k.wait(a, a.pause+rand.N(a.pause/4+1))
 		case errors.Is(err, ErrConflict):
 			if failed = a; a.fresh {
 				losses++
-				k.wait(a, k.backoff(a, losses, k.b.now()-started))
+				k.wait(a, k.backoff(a, losses, k.b.now()-a.began))
 			}
 		default:
 			failed, losses = nil, 0
 			k.finish(a, err)
+			if err == nil {
+				k.awaitCancellations(k.b.now() - a.began)
+			}
 		}
 	}
 }
@@ -68,60 +88,64 @@ func (k *key) begin() (a *attempt, end func()) {
 		k.writing, k.conflicts = false, 0
 		return nil, nil
 	}
-	select {
-	case <-k.hurry:
-	default:
-	}
+	k.clearHurry()
 	a = &attempt{calls: slices.Clone(k.calls), asked: make(map[string]time.Duration, len(k.waiters)), rivals: -1}
 	for owner, w := range k.waiters {
 		a.asked[owner] = w.asked
 	}
-	ctx, cancel := withLastDeadline(a.calls)
+	a.urgent = slices.ContainsFunc(a.calls, k.isUrgent)
+	ctx := intent.With(context.WithoutCancel(a.calls[0].ctx), intent.Intent{Urgent: a.urgent, Deadline: lastDeadline(a.calls)})
 	a.ctx, a.cancel = context.WithCancelCause(ctx)
-	stop := context.AfterFunc(b.tasks.Context(), func() { a.cancel(driver.ErrClosed) })
+	stop := context.AfterFunc(b.tasks.Context(), func() {
+		a.cancel(driver.ErrClosed)
+		task.Signal(k.hurry)
+	})
 	k.attempt = a
 	return a, func() {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		k.attempt = nil
+		if a.linger != nil {
+			a.linger.Stop()
+		}
 		stop()
-		cancel()
+		a.cancel(nil)
 	}
 }
 
-// withLastDeadline returns a context with the values of the first call, which lasts as
-// long as that of any call can.
-func withLastDeadline(calls []*call) (context.Context, context.CancelFunc) {
-	ctx := context.WithoutCancel(calls[0].ctx)
-	var last time.Time
+// lastDeadline returns when the last of the calls ends, or zero if one has no deadline.
+func lastDeadline(calls []*call) (last time.Time) {
 	for _, c := range calls {
 		deadline, ok := c.ctx.Deadline()
 		if !ok {
-			return context.WithCancel(ctx)
+			return time.Time{}
 		}
 		if deadline.After(last) {
 			last = deadline
 		}
 	}
-	return context.WithDeadline(ctx, last)
+	return last
 }
 
-// errorFor returns what a failed attempt means for one of its calls.
-func (a *attempt) errorFor(c *call, err error) error {
-	if !errors.Is(err, context.Canceled) || c.ctx.Err() != nil && errors.Is(err, c.ctx.Err()) {
-		return err
-	}
-	if errors.Is(context.Cause(a.ctx), driver.ErrClosed) {
+// explain replaces the error of an attempt that Close has cancelled.
+func (a *attempt) explain(err error) error {
+	if errors.Is(err, context.Canceled) && errors.Is(context.Cause(a.ctx), driver.ErrClosed) {
 		return driver.ErrClosed
 	}
-	// The caller has canceled nothing.
-	return fmt.Errorf("no response to a request for several calls: %w", context.DeadlineExceeded)
+	return err
 }
 
 // try applies the calls to the cached view, or to a fresh one if an attempt has failed.
 // It sets a.results.
 func (k *key) try(a, failed *attempt) (err error) {
 	defer k.b.name.Recover(&err)
+	if !a.urgent {
+		if !k.b.gate.Enter(k.hurry) {
+			return errOutdated
+		}
+		defer k.b.gate.Leave()
+	}
+	a.began = k.b.now()
 	v := k.b.cachedView(k.name)
 	if v == nil || failed != nil || k.b.likelyStale(v) {
 		if v, err = k.refresh(a); err != nil {
@@ -135,10 +159,16 @@ func (k *key) try(a, failed *attempt) (err error) {
 		return nil
 	}
 	for err == nil {
+		if !k.dropAbandoned(a) {
+			return errOutdated
+		}
 		s := k.apply(a, v)
 		write := s.changed || v.version != "" && v.version == k.doubt
 		switch {
 		case write && s.pause() == 0 && s.missingTokens() == 0:
+			if !k.markSent(a) {
+				continue
+			}
 			s.prolongTickets(a.asked)
 			next := s.next()
 			a.writeID = next.Write
@@ -160,10 +190,34 @@ func (k *key) try(a, failed *attempt) (err error) {
 			// could come and go in between, with higher tokens.
 			v, err = k.put(a.ctx, v, state{header: newHeader(), Incarnation: newID()}, driver.KeyInfo{Key: k.name})
 		default:
-			k.spare, err = k.b.reserve(a.ctx, v, s.missingTokens())
+			k.spare, err = k.b.reserve(a.ctx, v, s.missingTokens(), k.overdue)
 		}
 	}
 	return err
+}
+
+// dropAbandoned removes the calls whose callers have left, and reports whether any remain.
+func (k *key) dropAbandoned(a *attempt) bool {
+	k.b.mu.Lock()
+	defer k.b.mu.Unlock()
+	if a.late {
+		a.calls = slices.DeleteFunc(a.calls, func(c *call) bool { return !k.isPending(c) })
+	}
+	return len(a.calls) > 0
+}
+
+// markSent notes that the calls are about to be written. It reports false if a caller has
+// just left, and was told that its call had no effect.
+func (k *key) markSent(a *attempt) bool {
+	k.b.mu.Lock()
+	defer k.b.mu.Unlock()
+	if a.late && slices.ContainsFunc(a.calls, func(c *call) bool { return !k.isPending(c) }) {
+		return false
+	}
+	for _, c := range a.calls {
+		c.sent = true
+	}
+	return true
 }
 
 func (k *key) apply(a *attempt, v *view) *step {
@@ -198,7 +252,9 @@ func (k *key) setCalls(a *attempt, calls []*call) {
 }
 
 func (k *key) refresh(a *attempt) (*view, error) {
-	v, err := k.b.read(a.ctx, k.name, k.b.cachedView(k.name))
+	v, err := send(a.ctx, k.b, k.overdue, func(ctx context.Context) (*view, error) {
+		return k.b.read(ctx, k.name, k.b.cachedView(k.name))
+	})
 	if err == nil {
 		a.fresh = true
 		k.install(v)
@@ -209,7 +265,7 @@ func (k *key) refresh(a *attempt) (*view, error) {
 // put replaces the version of a view, and returns the new view.
 func (k *key) put(ctx context.Context, from *view, next state, info driver.KeyInfo) (*view, error) {
 	asked := k.b.now()
-	rec, err := k.b.store.Put(ctx, from.version, Write{Key: k.name, Data: encode(&next), ID: next.Write, Info: info})
+	rec, err := k.b.write(ctx, k.overdue, from.version, Write{Key: k.name, Data: encode(&next), ID: next.Write, Info: info})
 	if err != nil {
 		if !errors.Is(err, ErrConflict) && !storeerr.HadNoEffect(err) {
 			k.doubt = from.version
@@ -240,6 +296,31 @@ func (k *key) wait(a *attempt, d time.Duration) {
 	if !k.refuseImpatient(a, d) {
 		return
 	}
+	k.sleep(d)
+}
+
+// awaitCancellations follows a successful attempt that took this long. If only repeated
+// renewals remain, their manager is about to cancel them. A write for them would be wasted,
+// and would delay the next renewal.
+func (k *key) awaitCancellations(took time.Duration) {
+	k.b.mu.Lock()
+	onlyRepeats := len(k.calls) > 0 && !slices.ContainsFunc(k.calls, func(c *call) bool { return !c.repeat })
+	k.clearHurry()
+	k.b.mu.Unlock()
+	if onlyRepeats {
+		k.sleep(took / 16)
+	}
+}
+
+func (k *key) clearHurry() {
+	select {
+	case <-k.hurry:
+	default:
+	}
+}
+
+// sleep waits for d, or until a holder calls.
+func (k *key) sleep(d time.Duration) {
 	select {
 	case <-time.After(d):
 	case <-k.hurry:

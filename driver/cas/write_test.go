@@ -109,7 +109,7 @@ func TestRenewalGetsPastHangingRequest(t *testing.T) {
 				if err := extend(t.Context(), b, lease); err != nil {
 					t.Errorf("the second renewal: %v", err)
 				}
-				if err := <-other; !errors.Is(err, context.DeadlineExceeded) {
+				if err := <-other; err != nil {
 					t.Errorf("the hanging call: %v", err)
 				}
 			})
