@@ -14,6 +14,10 @@ import (
 func init() {
 	klog.SetLogger(klog.Logger{}) // discards client-go's log; the next request reports the same failure
 	storeFaults = append(storeFaults, func(err error) bool { return errors.As(err, new(*kubelock.ServerError)) })
+	busyChecks = append(busyChecks, func(err error) bool {
+		server, ok := errors.AsType[*kubelock.ServerError](err)
+		return ok && server.Problem == kubelock.ProblemThrottled
+	})
 	urlHelp["kubernetes"] = `  kubernetes://[NAMESPACE]                              as kubectl, or in a pod
       Parameters: context, kubeconfig, service_account_dir, prefix,
       liveness_window, clock_skew, server_clock. Environment: KUBECONFIG.`

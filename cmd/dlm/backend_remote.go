@@ -3,10 +3,13 @@
 package main
 
 import (
-	_ "github.com/go-dlm/dlm/backends/remotelock"
+	"errors"
+
+	"github.com/go-dlm/dlm/backends/remotelock"
 )
 
 func init() {
+	busyChecks = append(busyChecks, func(err error) bool { return errors.Is(err, remotelock.ErrRateLimited) })
 	urlHelp["dlm"] = `  dlm://HOST[:PORT],...[/PATH]                          dlms:// for TLS
       Nodes of dlm serve. A host may be an SRV name: _dlm._tcp.example.com.
       PATH is that of a reverse proxy, not a prefix for keys.

@@ -9,6 +9,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
 const (
@@ -100,23 +101,25 @@ func (e noResponseError) describe(ctx context.Context, store *dlmurl.Store, last
 // called first. Clients try their servers in turn, so the default is extended
 // while one of several servers accepts connections.
 func (a *app) connectTimer(ctx context.Context, store *dlmurl.Store, expired func(error)) (stop func()) {
+	return a.patientConnectTimer(ctx, store, func() bool { return true }, expired)
+}
+
+// patientConnectTimer also extends the default for a store that is slow but responds; see
+// awaitSilence for failing.
+func (a *app) patientConnectTimer(ctx context.Context, store *dlmurl.Store, failing func() bool, expired func(error)) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
-	canFailOver := len(store.Addrs) > 1 && !a.globals.Changed("connect-timeout")
-	sleep := func(d time.Duration) bool {
-		select {
-		case <-time.After(d):
-		case <-ctx.Done():
-		}
-		return ctx.Err() == nil
-	}
 	go func() {
-		limit := a.connectTimeout
-		if sleep(limit) && canFailOver && len(probeAll(ctx, store)) < len(store.Addrs) {
-			limit += failoverAllowance
-			sleep(failoverAllowance)
+		began := time.Now()
+		if a.globals.Changed("connect-timeout") {
+			_ = task.Sleep(ctx, a.connectTimeout) // ctx is checked below
+		} else {
+			a.awaitSilence(ctx, a.connectTimeout, failing)
+			if ctx.Err() == nil && len(store.Addrs) > 1 && len(probeAll(ctx, store)) < len(store.Addrs) {
+				a.awaitSilence(ctx, failoverAllowance, failing)
+			}
 		}
 		if ctx.Err() == nil {
-			expired(noResponseError{limit})
+			expired(noResponseError{max(a.connectTimeout, time.Since(began).Truncate(time.Second))})
 		}
 	}()
 	return cancel

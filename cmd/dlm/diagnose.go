@@ -46,7 +46,7 @@ func isTimeout(err error) bool {
 // Most clients retry internally and report only a timeout, so explain connects
 // to the store's addresses once more to see which step fails.
 func explain(ctx context.Context, store *dlmurl.Store, err error) string {
-	if errors.Is(err, dlm.ErrInvalid) {
+	if errors.Is(err, dlm.ErrInvalid) || isBusy(err) {
 		return plainError(err) // the server responded
 	}
 	causes := probeAll(ctx, store)

@@ -104,3 +104,11 @@ func classify(err error) error {
 	}
 	return exitWith(codeOf(err), "%s", plainError(err))
 }
+
+// busyChecks recognize the refusals of a store that works but has too much to do. The
+// files of the stores fill it.
+var busyChecks []func(error) bool
+
+func isBusy(err error) bool {
+	return slices.ContainsFunc(busyChecks, func(is func(error) bool) bool { return is(err) })
+}

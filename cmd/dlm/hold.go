@@ -26,7 +26,7 @@ func (j *job) beginMinHold(ctx context.Context) error {
 	if hold > j.lock.TTL/3*2 {
 		// Let the hold survive a crash of dlm. Where the store cannot, renewals
 		// keep the lock for as long as dlm lives.
-		ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+		ctx, cancel := j.callContext(ctx)
 		defer cancel()
 		_ = j.manager.ExtendHandle(ctx, j.lock.Handle(), hold)
 	}
@@ -39,7 +39,7 @@ func (j *job) releaseAfterMinHold(ctx context.Context) error {
 	if time.Until(end) <= 0 {
 		return j.release()
 	}
-	callCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), storeTimeout)
+	callCtx, cancel := j.callContext(context.WithoutCancel(ctx))
 	defer cancel()
 	switch err := j.manager.ReleaseAfter(callCtx, j.lock, time.Until(end)); {
 	case err == nil, errors.Is(err, dlm.ErrLost):

@@ -19,7 +19,7 @@ import (
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 )
 
-// storeTimeout bounds a release or an unscheduled renewal.
+// storeTimeout is how long a release or an unscheduled renewal waits for a silent store.
 const storeTimeout = 5 * time.Second
 
 // job is one dlm run.
@@ -348,7 +348,7 @@ func (j *job) finish(ctx context.Context) error {
 }
 
 func (j *job) release() error {
-	ctx, cancel := context.WithTimeout(context.Background(), storeTimeout)
+	ctx, cancel := j.callContext(context.Background())
 	defer cancel()
 	return j.lock.Release(ctx)
 }

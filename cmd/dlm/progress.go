@@ -59,6 +59,8 @@ type acquireTrace struct {
 	driver.Backend
 	// refused is called the first time that the store refuses a request that has waited.
 	refused func(error)
+	// busy receives the refusal of a busy store, unless it is full.
+	busy chan error
 	// renewals counts the calls of Extend that have not returned.
 	renewals atomic.Int32
 
@@ -66,6 +68,8 @@ type acquireTrace struct {
 	owner   string
 	state   waitState
 	lastErr error
+	// failed is when the store last responded with an error.
+	failed time.Time
 
 	waited, wasRefused bool
 }
@@ -88,10 +92,17 @@ func (t *acquireTrace) Acquire(ctx context.Context, req driver.Request) (driver.
 		t.wasRefused = true
 		t.refused(err)
 	}
+	if isBusy(err) {
+		select {
+		case t.busy <- err:
+		default:
+		}
+	}
 	informative := ctx.Err() == nil && !isTimeout(err)
 	if informative {
 		t.lastErr = err
 	}
+	t.noteFailure(ctx, err)
 	if err != nil {
 		t.state.failures++
 		if informative || t.state.cause == nil {
@@ -105,6 +116,28 @@ func (t *acquireTrace) Extend(ctx context.Context, batch []driver.Renewal) {
 	t.renewals.Add(1)
 	defer t.renewals.Add(-1)
 	t.Backend.Extend(ctx, batch)
+}
+
+func (t *acquireTrace) Release(ctx context.Context, lease driver.Lease) error {
+	err := t.Backend.Release(ctx, lease)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.noteFailure(ctx, err)
+	return err
+}
+
+// noteFailure records the time of an error, unless it is a timeout. The mutex is held.
+func (t *acquireTrace) noteFailure(ctx context.Context, err error) {
+	if err != nil && ctx.Err() == nil && !isTimeout(err) {
+		t.failed = time.Now()
+	}
+}
+
+// failing reports whether the store has just responded with an error.
+func (t *acquireTrace) failing() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return time.Since(t.failed) < storeTimeout
 }
 
 func (t *acquireTrace) snapshot() (owner string, state waitState, lastErr error) {

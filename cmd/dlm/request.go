@@ -16,6 +16,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
 // request acquires one lock for dlm run or dlm acquire.
@@ -55,6 +56,7 @@ func (a *app) newRequest(opts *lockOptions, key string) (*request, error) {
 		enclosing: strings.Fields(held), began: time.Now(), signals: make(chan os.Signal, 32), queued: make(chan struct{}, 1),
 	}
 	r.recording = a.record(store, r.say)
+	r.trace.busy = make(chan error, 1)
 	r.trace.refused = func(err error) {
 		r.notice("warning: the store refuses this client's credentials or request; still waiting for %s: %s", r.name, plainError(err))
 	}
@@ -73,7 +75,7 @@ func (r *request) close() {
 // Observe implements [dlm.Observer].
 func (r *request) Observe(e dlm.Event) {
 	if e.Kind == dlm.EventWaiting {
-		r.queued <- struct{}{} // once per acquisition
+		task.Signal(r.queued)
 	}
 }
 
@@ -104,7 +106,7 @@ func (r *request) acquire(parent context.Context) error {
 	deadline := time.Now().Add(timeouts.Withdraw)
 	if timeout, ok := errors.AsType[noResponseError](err); ok {
 		_, _, lastErr := r.trace.snapshot()
-		if isStoreFault(lastErr) { // the store has responded, so a longer timeout is not the remedy
+		if isStoreFault(lastErr) || isBusy(lastErr) { // the store has responded, so a longer timeout is not the remedy
 			err = unavailable(parent, r.store, lastErr)
 		} else {
 			err = exitWith(exitStore, "%s", timeout.describe(parent, r.store, lastErr))
@@ -137,18 +139,27 @@ func (r *request) await(ctx context.Context, done <-chan struct{}) error {
 	expired, stopTimer := make(chan error, 1), func() {}
 	// A busy file is worth waiting for, unless the user has set a limit.
 	if r.store.File == "" || r.app.globals.Changed("connect-timeout") {
-		stopTimer = r.app.connectTimer(ctx, r.store, func(err error) { expired <- err })
+		stopTimer = r.app.patientConnectTimer(ctx, r.store, r.trace.failing, func(err error) { expired <- err })
 	}
 	defer stopTimer()
-	states := make(chan waitState)
+	var busy <-chan error
+	if !r.opts.acq.NoWait {
+		busy = r.trace.busy
+	}
+	queued, states := r.queued, make(chan waitState)
 	for {
 		select {
 		case <-done:
 			return nil
 		case err := <-expired:
 			return err
-		case <-r.queued:
+		case err := <-busy:
 			stopTimer()
+			busy = nil
+			r.notice("waiting for %v to accept the request: %s", r.store, plainError(err))
+		case <-queued:
+			stopTimer()
+			queued = nil
 			go r.monitor(ctx, states)
 		case state := <-states:
 			if r.waitsForItself(state) {
@@ -185,8 +196,13 @@ func (r *request) take(ctx context.Context) (err error) {
 		ctx, cancel = context.WithTimeout(ctx, r.opts.wait)
 		defer cancel()
 	}
-	r.lock, err = r.manager.Acquire(ctx, r.key, r.opts.ttl, &r.opts.acq)
-	return err
+	for {
+		r.lock, err = r.manager.Acquire(ctx, r.key, r.opts.ttl, &r.opts.acq)
+		// A busy store is no outage, so the manager's limit on retries does not end the wait.
+		if !isBusy(err) || r.opts.acq.NoWait || ctx.Err() != nil {
+			return err
+		}
+	}
 }
 
 // tolerableOutage is how long the store may keep failing before dlm gives up: all

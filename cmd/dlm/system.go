@@ -7,6 +7,7 @@ import (
 
 	"github.com/go-dlm/dlm/cmd/dlm/internal/stop"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/traffic"
 )
 
 // system is what dlm run and dlm acquire use of the operating system. Tests replace it
@@ -18,6 +19,7 @@ type system interface {
 	OpenTerminal() *supervise.Terminal
 	Start(supervise.Spec) (child, error)
 	Suspend() error
+	Connections() []traffic.Conn
 }
 
 // child is a running command; see [supervise.Process].
@@ -37,6 +39,7 @@ func (hostSystem) Now() stop.Instant                        { return supervise.N
 func (hostSystem) OpenTerminal() *supervise.Terminal        { return supervise.OpenTerminal() }
 func (hostSystem) Start(spec supervise.Spec) (child, error) { return supervise.Start(spec) }
 func (hostSystem) Suspend() error                           { return supervise.Suspend() }
+func (hostSystem) Connections() []traffic.Conn              { return traffic.Connections() }
 
 func (hostSystem) Notify(c chan<- os.Signal, signals ...os.Signal) {
 	for _, sig := range heeded(signals...) {

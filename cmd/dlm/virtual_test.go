@@ -16,6 +16,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/stop"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/traffic"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/memlock"
@@ -44,13 +45,15 @@ type virtualHost struct {
 	// openHang is how long opening the store ignores its context before it fails.
 	openHang time.Duration
 	// session limits how far ahead a lock's deadline is, unless it is 0.
-	session  time.Duration
-	isDaemon bool // the store takes reports; see reportingBackend
+	session        time.Duration
+	faultyReleases bool // the fault also applies to the release of a granted lock
+	isDaemon       bool // the store takes reports; see reportingBackend
 
 	mu          sync.Mutex
 	fault       func(context.Context) error // applies to all but the release of a granted lock
 	lastRenewal time.Duration               // when the store last received one
 	renewals    int
+	received    uint64 // on the connection to the store
 	receivers   map[os.Signal]chan<- os.Signal
 	log         []logEntry
 	command     *virtualCommand // nil until it starts
@@ -236,7 +239,7 @@ func (b *virtualBackend) Extend(ctx context.Context, batch []driver.Renewal) {
 }
 
 func (b *virtualBackend) Release(ctx context.Context, lease driver.Lease) error {
-	if lease.Token == 0 { // the withdrawal of a request
+	if lease.Token == 0 || b.host.faultyReleases { // 0 withdraws a request
 		if err := b.host.applyFault(ctx); err != nil {
 			return err
 		}
@@ -250,6 +253,12 @@ func (b *virtualBackend) Release(ctx context.Context, lease driver.Lease) error 
 
 func (h *virtualHost) Now() stop.Instant               { return stop.Instant(time.Hour + h.elapsed()) }
 func (*virtualHost) OpenTerminal() *supervise.Terminal { return nil }
+
+func (h *virtualHost) Connections() []traffic.Conn {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return []traffic.Conn{{Received: h.received}}
+}
 
 func (h *virtualHost) Suspend() error {
 	h.record("dlm suspends")
