@@ -20,6 +20,7 @@ const (
 )
 
 // awaitSilence returns when the store has sent no slow response for this long, or ctx ends.
+// After such a response it waits for at least twice storeTimeout.
 // Data does not count while failing reports true, because it may be only error messages.
 func (a *app) awaitSilence(ctx context.Context, silence time.Duration, failing func() bool) {
 	var monitor traffic.Monitor
@@ -29,7 +30,8 @@ func (a *app) awaitSilence(ctx context.Context, silence time.Duration, failing f
 			return
 		}
 		if monitor.Progressed(a.sys().Connections()) && !failing() {
-			end = time.Now().Add(silence)
+			// A request that times out loses its response, and the retry takes as long again.
+			end = time.Now().Add(max(silence, 2*storeTimeout))
 		}
 	}
 }

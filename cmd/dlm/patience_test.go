@@ -54,7 +54,7 @@ func TestPatienceEnds(t *testing.T) {
 		want  time.Duration
 	}{
 		{"", 0, 5 * sec},
-		{"", 2, 11 * sec},
+		{"", 2, 16 * sec},
 		{"", 100, maxSlowCall},
 		{"--connect-timeout 5", 100, 5 * sec},
 	} {

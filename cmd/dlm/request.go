@@ -176,7 +176,11 @@ func (r *request) await(ctx context.Context, done <-chan struct{}) error {
 }
 
 func (r *request) take(ctx context.Context) (err error) {
-	if r.trace.Backend, err = r.store.Open(ctx); err != nil {
+	// await ends it sooner. Without a deadline, some clients would apply a short one of their own.
+	openCtx, cancel := context.WithTimeout(ctx, max(r.app.connectTimeout, maxSlowCall)+storeTimeout)
+	defer cancel()
+	r.trace.Backend, err = r.store.Open(openCtx)
+	if err != nil {
 		return unavailable(ctx, r.store, err)
 	}
 	r.manager, err = dlm.NewManager(&r.trace, &dlm.LockConfig{
@@ -192,7 +196,6 @@ func (r *request) take(ctx context.Context) (err error) {
 		}
 	}
 	if r.opts.wait > 0 {
-		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, r.opts.wait)
 		defer cancel()
 	}
