@@ -20,20 +20,23 @@ const (
 	// writesBeforePause is how many writes may pass an overdue renewal before waiters pause.
 	writesBeforePause = 8
 	longestPause      = time.Second
-	// A store is slow if a request takes slowRoundTrip, and a sixth of a planned pause. A waiter
+	// A store is slow if a read takes slowRoundTrip, and a sixth of a planned pause. A waiter
 	// then gives way to a renewal for up to slowPauseRoundTrips.
 	slowRoundTrip       = 100 * time.Millisecond
 	slowPauseRoundTrips = 12
 )
 
+// crawls reports whether requests take so long that the refreshes of a ticket with this life
+// would follow each other without a gap, and shut the holder out.
+func crawls(roundTrip, life time.Duration) bool { return roundTrip > max(life/4, time.Second) }
+
 // paddedLife is how long a ticket at the front is stored for. What exceeds its life lets
-// a waiter skip a refresh, and makes a liveness window in all. On a store so slow that
-// refreshes would follow each other without a gap, and shut the holder out, it is longer.
+// a waiter skip a refresh, and makes a liveness window in all. It is longer on a store that crawls.
 func (b *Backend) paddedLife(life time.Duration) time.Duration {
 	if b.exactTickets {
 		return life
 	}
-	if roundTrip := b.roundTrip(); roundTrip > max(life/8, slowRoundTrip) {
+	if roundTrip := b.roundTrip(); crawls(roundTrip, life) {
 		return life + life/3 + min(4*roundTrip, 2*life)
 	}
 	return life + life/3
@@ -136,7 +139,11 @@ func (s *step) pause() (d time.Duration) {
 // slowPause is the pause on an overloaded store, where a planned one would end before the
 // waiters have read of it. Each then gives way by itself, from the time that the renewal is due.
 func (s *step) slowPause(e *entry) time.Duration {
-	roundTrip := s.b.roundTrip()
+	roundTrip := time.Duration(s.b.readTime.Load())
+	if writeTime := time.Duration(s.b.writeTime.Load()); crawls(writeTime, s.b.life) {
+		// The cap leaves time between two pauses for the write that corrects this figure.
+		roundTrip = max(roundTrip, min(writeTime, e.TTL/10))
+	}
 	if e.Unconfirmed || e.Client == s.b.id || roundTrip < max(e.pauseLength()/6, slowRoundTrip) {
 		return 0
 	}

@@ -166,20 +166,23 @@ func TestRepeatedRenewal(t *testing.T) {
 	}
 }
 
-func TestCallThatWasNotSentHasNoEffect(t *testing.T) {
+// A new key's fifth request grants it, and is sent after 12s.
+func TestTimedOutCallSaysWhetherItWasSent(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		s := newServer()
-		b := open(t, newSlow(s, slownesses["slow responses"]), cas.Options{})
-		err := within(t, time.Second, func(ctx context.Context) error {
-			_, err := b.Acquire(ctx, request("k", "a", slowTTL))
-			return err
+	for timeout, sent := range map[time.Duration]bool{time.Second: false, 11 * time.Second: false, 13 * time.Second: true} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newServer()
+			b := open(t, newSlow(s, slownesses["slow responses"]), cas.Options{})
+			err := within(t, timeout, func(ctx context.Context) error {
+				_, err := b.Acquire(ctx, request("k", "a", slowTTL))
+				return err
+			})
+			time.Sleep(10 * time.Second)
+			if free := isFree(t, s.open(t)); errors.Is(err, driver.ErrNotApplied) == sent || free == sent {
+				t.Errorf("after %v: %v; the key is free: %t", timeout, err, free)
+			}
 		})
-		time.Sleep(20 * time.Second)
-		if _, writes := s.count(); !errors.Is(err, driver.ErrNotApplied) || writes != 0 {
-			t.Errorf("%d writes after %v", writes, err)
-		}
-	})
+	}
 }
 
 func TestSlowStoreRenewsManyLocks(t *testing.T) {
@@ -244,4 +247,26 @@ func TestFloodDoesNotStarveRenewals(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestOneSlowWriteDoesNotCostTheTicket(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer()
+		holder := manage(t, s.open(t))
+		if _, err := holder.TryLock(t.Context(), "k", 15*time.Second); err != nil {
+			t.Fatal(err)
+		}
+		var once sync.Once
+		waiter := manage(t, open(t, &conn{server: s, onPut: func(_ cas.Write, send func() (cas.Record, error)) (cas.Record, error) {
+			rec, err := send()
+			once.Do(func() { time.Sleep(4900 * time.Millisecond) })
+			return rec, err
+		}}, cas.Options{}))
+		go func() { _, _ = waiter.AcquireLock(t.Context(), "k", slowTTL) }()
+		time.Sleep(2 * time.Minute)
+		if info, err := holder.GetLock(t.Context(), "k"); err != nil || len(info.Waiters) != 1 {
+			t.Errorf("got %+v, %v, want a waiter", info, err)
+		}
+	})
 }

@@ -1,7 +1,7 @@
 package main
 
-// patienceMutants are bugs that make the command, or a backend of conditional writes, give
-// up on a store that is only slow.
+// patienceMutants are bugs that make the command, or the MySQL, Kubernetes or ZooKeeper
+// backend, give up on a store that is only slow.
 var patienceMutants = []mutant{
 	{
 		name: "command/grace-ignores-a-short-session",
@@ -18,5 +18,101 @@ var patienceMutants = []mutant{
 		new:  "max(untilTerm, left/16)",
 		pkg:  "./cmd/dlm/internal/stop",
 		test: "^TestScheduleFitsTheTimeLeft$",
+	},
+	{
+		name: "command/errors-count-as-progress",
+		file: "cmd/dlm/patience.go",
+		old:  " && !failing()",
+		new:  "",
+		pkg:  "./cmd/dlm",
+		test: "^TestErrorsAreNoProgress$",
+	},
+	{
+		name: "command/slow-store-counts-as-dead",
+		file: "cmd/dlm/patience.go",
+		old:  "end = time.Now().Add(max(silence, 2*storeTimeout))",
+		new:  "_ = end",
+		pkg:  "./cmd/dlm",
+		test: "^TestSlowStoreGrantsAFreeKey$",
+	},
+	{
+		name: "command/busy-store-ends-the-wait",
+		file: "cmd/dlm/request.go",
+		old:  "!isBusy(err) || r.opts.acq.NoWait",
+		new:  "isBusy(err) || err == nil || r.opts.acq.NoWait",
+		pkg:  "./cmd/dlm",
+		test: "^TestBusyStoreIsRetriedDuringTheWait$",
+	},
+	{
+		name: "cas/timeout-discards-the-request",
+		file: "driver/cas/key.go",
+		old:  "\ta.late = true\n",
+		new:  "\ta.late = true\n\ta.cancel(context.DeadlineExceeded)\n",
+		pkg:  "./driver/cas",
+		test: "^TestRetryContinuesWhereTheCallStopped$",
+	},
+	{
+		name: "cas/repeated-renewal-waits-for-the-first",
+		file: "driver/cas/key.go",
+		old:  "k.attempt.late || c.repeat",
+		new:  "k.attempt.late",
+		pkg:  "./driver/cas",
+		test: "^TestRepeatedRenewal$",
+	},
+	{
+		name: "cas/sent-write-is-reported-as-not-applied",
+		file: "driver/cas/write.go",
+		old:  "c.sent = true",
+		new:  "c.sent = false",
+		pkg:  "./driver/cas",
+		test: "^TestTimedOutCallSaysWhetherItWasSent$",
+	},
+	{
+		name: "cas/flood-passes-the-gate",
+		file: "driver/cas/write.go",
+		old:  "if !a.urgent {",
+		new:  "if false {",
+		pkg:  "./driver/cas",
+		test: "^TestFloodDoesNotStarveRenewals$",
+	},
+	{
+		name: "cas/slow-waiters-shut-the-holder-out",
+		file: "driver/cas/crowd.go",
+		old:  "return roundTrip > max(life/4, time.Second)",
+		new:  "return false",
+		pkg:  "./driver/cas",
+		test: "^TestSlowStoreServesHoldersAndWaiters$",
+	},
+	{
+		name: "kubernetes/pause-holds-back-renewals",
+		file: "backends/kubelock/throttle.go",
+		old:  "if !request.Urgent {",
+		new:  "if true {",
+		pkg:  "./backends/kubelock",
+		test: "^TestRenewalIsTriedDuringAPause$",
+	},
+	{
+		name: "kubernetes/refused-watch-pauses-everything",
+		file: "backends/kubelock/request.go",
+		old:  "throttle = &c.listThrottle",
+		new:  "throttle = &c.throttle",
+		pkg:  "./backends/kubelock",
+		test: "^TestRefusedWatchPausesOnlyLists$",
+	},
+	{
+		name: "kubernetes/repeat-uses-the-dead-connection",
+		file: "backends/kubelock/session.go",
+		old:  "req.Close = true",
+		new:  "req.Close = false",
+		pkg:  "./backends/kubelock",
+		test: "^TestRenewalGetsPastDeadConnections$",
+	},
+	{
+		name: "zookeeper/slow-handshake-never-completes",
+		file: "backends/zklock/session_dial.go",
+		old:  "s.dialTimeouts >= len(s.b.servers)",
+		new:  "false",
+		pkg:  "./backends/zklock",
+		test: "^TestSlowHandshakeCompletes$",
 	},
 }
