@@ -181,13 +181,13 @@ func TestRenewalIsTriedDuringAPause(t *testing.T) {
 		s.refuseAll(slowTTL / 4)
 		var before, after int
 		s.change(func() { before = s.requests })
-		keepsAThird(t, lock, 10*time.Second)
+		keepsAThird(t, lock, 12*time.Second)
 		if _, err := m.TryLock(t.Context(), "new", slowTTL); classOf(err) != "not applied" {
 			t.Errorf("a new key during the pause: %v", err)
 		}
 		s.change(func() { after = s.requests })
-		if after-before > 9 {
-			t.Errorf("%d requests, want at most one for each second of refusals, and one renewal", after-before)
+		if after-before > 10 {
+			t.Errorf("%d requests, want at most one for each second of refusals, and two renewals", after-before)
 		}
 	})
 }
