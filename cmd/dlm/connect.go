@@ -109,17 +109,18 @@ func (a *app) connectTimer(ctx context.Context, store *dlmurl.Store, expired fun
 func (a *app) patientConnectTimer(ctx context.Context, store *dlmurl.Store, failing func() bool, expired func(error)) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
-		began := time.Now()
+		limit := a.connectTimeout
 		if a.globals.Changed("connect-timeout") {
-			_ = task.Sleep(ctx, a.connectTimeout) // ctx is checked below
+			_ = task.Sleep(ctx, limit) // ctx is checked below
 		} else {
-			a.awaitSilence(ctx, a.connectTimeout, failing)
+			limit = a.awaitSilence(ctx, limit, failing)
 			if ctx.Err() == nil && len(store.Addrs) > 1 && len(probeAll(ctx, store)) < len(store.Addrs) {
-				a.awaitSilence(ctx, failoverAllowance, failing)
+				limit += a.awaitSilence(ctx, failoverAllowance, failing)
 			}
+			limit = limit.Truncate(time.Second)
 		}
 		if ctx.Err() == nil {
-			expired(noResponseError{max(a.connectTimeout, time.Since(began).Truncate(time.Second))})
+			expired(noResponseError{limit})
 		}
 	}()
 	return cancel

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/spf13/pflag"
+
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/driver"
@@ -72,7 +74,7 @@ func TestDoctor(t *testing.T) {
 			}
 			defer m.Close(context.Background())
 			var out, msg bytes.Buffer
-			a := &app{Main: &Main{Out: &out, Err: &msg}, connectTimeout: time.Minute}
+			a := &app{Main: &Main{Out: &out, Err: &msg}, connectTimeout: time.Minute, globals: new(pflag.FlagSet)}
 			code := 0
 			if err := classify(a.doctor(t.Context(), &dlmurl.Store{}, m, nil, nil, c.json, c.strict)); err != nil {
 				exit, _ := errors.AsType[*exitError](err)

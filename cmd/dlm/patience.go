@@ -19,21 +19,23 @@ const (
 	maxSlowCall = 90 * time.Second
 )
 
-// awaitSilence returns when the store has sent no slow response for this long, or ctx ends.
-// After such a response it waits for at least twice storeTimeout.
-// Data does not count while failing reports true, because it may be only error messages.
-func (a *app) awaitSilence(ctx context.Context, silence time.Duration, failing func() bool) {
+// awaitSilence waits until the store has sent no slow response for this long, or ctx ends.
+// After such a response it waits for at least twice storeTimeout. It returns the limit that
+// it has reached. Data does not count while failing reports true, because it may be only
+// error messages.
+func (a *app) awaitSilence(ctx context.Context, silence time.Duration, failing func() bool) time.Duration {
 	var monitor traffic.Monitor
-	end, last := time.Now().Add(silence), time.Now().Add(maxSlowCall)
-	for time.Now().Before(end) && time.Now().Before(last) {
-		if task.Sleep(ctx, min(trafficInterval, time.Until(end))) != nil {
-			return
+	began, limit := time.Now(), silence
+	for time.Since(began) < limit {
+		if task.Sleep(ctx, min(trafficInterval, limit-time.Since(began))) != nil {
+			break
 		}
 		if monitor.Progressed(a.sys().Connections()) && !failing() {
 			// A request that times out loses its response, and the retry takes as long again.
-			end = time.Now().Add(max(silence, 2*storeTimeout))
+			limit = min(time.Since(began)+max(silence, 2*storeTimeout), maxSlowCall)
 		}
 	}
+	return limit
 }
 
 // callContext returns the context for a call about the job's lock. It ends after

@@ -30,8 +30,8 @@ var patienceMutants = []mutant{
 	{
 		name: "command/slow-store-counts-as-dead",
 		file: "cmd/dlm/patience.go",
-		old:  "end = time.Now().Add(max(silence, 2*storeTimeout))",
-		new:  "_ = end",
+		old:  "time.Since(began)+max(silence, 2*storeTimeout)",
+		new:  "silence",
 		pkg:  "./cmd/dlm",
 		test: "^TestSlowStoreGrantsAFreeKey$",
 	},

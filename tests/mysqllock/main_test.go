@@ -36,6 +36,7 @@ func testProduct(t *testing.T, start product) {
 		{"OpenTransaction", testOpenTransaction},
 		{"UncommittedRow", testUncommittedRow},
 		{"SilentConnections", testSilentConnections},
+		{"RepeatedRenewal", testRepeatedRenewal},
 		{"ConnectionLimit", testConnectionLimit},
 		{"CreateSchema", testCreateSchema},
 		{"WrongTable", testWrongTable},

@@ -175,6 +175,24 @@ func testSilentConnections(f *fixture) {
 	f.Must(f.extend(b, lease))
 }
 
+// The first renewal hangs, and occupies its connection. Its repeat must find another.
+func testRepeatedRenewal(f *fixture) {
+	for _, size := range []int{1, 8} {
+		proxy := servers.StartProxy(f, f.server.Addr())
+		db := f.proxiedDB(proxy)
+		db.SetMaxOpenConns(size)
+		b := f.over(db)
+		lease := f.Granted(b, request(fmt.Sprint(size), "a"))
+		f.fill(db, size)
+		proxy.Strand()
+		first := make(chan error, 1)
+		go func() { first <- f.extend(b, lease) }()
+		f.Until("the first renewal is sent", func() bool { return db.Stats().InUse == 1 })
+		f.Must(f.extend(b, lease))
+		f.Must(<-first)
+	}
+}
+
 // Concurrent calls share the one connection that the account may open.
 func testConnectionLimit(f *fixture) {
 	user := rig.Namespace()
