@@ -170,7 +170,7 @@ func (a *acquisition) confirm(ctx context.Context) (driver.Lease, error) {
 	stale := suits(s, a.req.TTL) && s.WorthRenewing() && leaseAge(s, a.start, a.req.TTL) > a.req.TTL/10
 	a.b.mu.Unlock()
 	if stale {
-		a.b.tryRenew(ctx, s)
+		a.b.sessions.TryRenew(ctx, s)
 	}
 	age, err := a.grant(ctx, a.start, a.req.TTL)
 	switch {

@@ -32,21 +32,22 @@ type Backend struct {
 	client      *api.Client
 	opts        Options
 	closeClient func()
+	reserve     *reserve // nil if the client is the application's
 
 	identified    atomic.Bool // the agent is known to be a supported Consul
 	usedAgentNode atomic.Bool // a session was created on the agent's node
 	warned        atomic.Bool // about such a session
 
-	tasks       *task.Group
-	cleanup     context.Context // outlasts tasks by closeTimeout
-	stopCleanup context.CancelFunc
-	events      events.Hub
-	reads       *sharedread.Group[snapshot]
-	writes      *batch.Sender[write, outcome]
-	lister      *listing.Lister
+	tasks                *task.Group
+	cleanup              context.Context // outlasts tasks by closeTimeout
+	stopCleanup          context.CancelFunc
+	events               events.Hub
+	reads                *sharedread.Group[snapshot]
+	writes, urgentWrites *batch.Sender[write, outcome]
+	lister               *listing.Lister
 
-	slots, renewalSlots chan struct{} // one element for each request in flight
-	stalls              httpstall.Detector
+	slots, urgentSlots, renewalSlots chan struct{} // one element for each request in flight
+	stalls                           httpstall.Detector
 
 	mu       sync.Mutex
 	sessions *sessionpool.Pool[sessionData, *entry]
@@ -73,12 +74,12 @@ func New(client *api.Client, opts *Options) (*Backend, error) {
 	}
 	b := &Backend{
 		client: client, opts: o, closeClient: func() {}, tasks: task.NewGroup(), locks: make(map[string]*lock),
-		slots: make(chan struct{}, maxCalls), renewalSlots: make(chan struct{}, maxRenewals),
+		slots: make(chan struct{}, maxCalls), urgentSlots: make(chan struct{}, maxUrgent), renewalSlots: make(chan struct{}, maxRenewals),
 	}
 	b.cleanup, b.stopCleanup = context.WithCancel(context.Background())
 	b.reads = sharedread.New(b.tasks, b.refreshLock)
 	b.lister = &listing.Lister{Scan: b.listKeys, Describe: b.describeAll, MaxKeys: maxTxnOps}
-	b.writes = b.newSender()
+	b.writes, b.urgentWrites = b.newSender(), b.newSender()
 	b.sessions = b.newPool()
 	return b, nil
 }
@@ -122,7 +123,9 @@ func (b *Backend) Close() error {
 	defer time.AfterFunc(closeTimeout, b.stopCleanup).Stop()
 	b.events.Close()
 	b.writes.Close()
+	b.urgentWrites.Close()
 	b.writes.Wait()
+	b.urgentWrites.Wait()
 	b.tasks.Wait()
 	b.sessions.Close()
 	b.closeClient()

@@ -25,7 +25,10 @@ const (
 type write struct {
 	prefix string // of the keys whose results the caller needs
 	guard  guard  // optional
-	ops    []api.KVTxnOp
+	// latestGuard, if set, replaces guard when the write is sent.
+	latestGuard func() guard
+	ops         []api.KVTxnOp
+	urgent      bool // a release or a renewal waits for it
 }
 
 // guard is the version of a session's guard key that a write requires.
@@ -67,13 +70,21 @@ func (b *Backend) commit(ctx context.Context, w write) (outcome, error) {
 // commitAll sends independent writes in one transaction. A conflict rolls back all
 // of them, but Consul reports every failed operation, so the rest are sent again.
 func (b *Backend) commitAll(ctx context.Context, writes []write) ([]outcome, error) {
-	outcomes := make([]outcome, len(writes))
+	outcomes, slots := make([]outcome, len(writes)), b.slots
+	if writes[0].urgent {
+		slots = b.urgentSlots
+	}
+	for i, w := range writes {
+		if w.latestGuard != nil {
+			writes[i].guard = w.latestGuard()
+		}
+	}
 	for {
 		ops, sources := combine(writes, outcomes)
 		if len(ops) == 0 {
 			return outcomes, nil
 		}
-		resp, err := b.txn(ctx, ops)
+		resp, err := b.txn(ctx, slots, ops)
 		if err != nil || len(resp.Errors) == 0 {
 			for i, w := range writes {
 				outcomes[i].kvs = pairs(resp.Results, w.prefix)

@@ -422,7 +422,7 @@ func TestRenewedWhileAsked(t *testing.T) {
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for range 200 {
-			b.tryRenew(t.Context(), s)
+			b.sessions.TryRenew(t.Context(), s)
 		}
 	})
 	for range 200 {

@@ -5,10 +5,12 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
+	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
 // Extend implements [driver.Backend]. It renews the sessions of the grants and
@@ -20,9 +22,11 @@ func (b *Backend) Extend(ctx context.Context, renewals []driver.Renewal) {
 	}
 	start := time.Now()
 	held, stale := b.grantsOf(renewals)
+	var renewing sync.WaitGroup
 	for _, s := range stale {
-		b.tryRenew(ctx, s)
+		renewing.Go(func() { b.sessions.TryRenew(ctx, s) }) // a failure only shortens the lease
 	}
+	renewing.Wait()
 	versions, readErr := b.readVersions(ctx, b.renewalSlots, held)
 	for i := range renewals {
 		lease := &renewals[i].Lease
@@ -48,7 +52,12 @@ type renewal struct {
 // run renews the lease and leaves its entry.
 func (r *renewal) run(ctx context.Context) error {
 	defer r.leave()
-	step := func() error { return r.attempt(ctx) }
+	step := func() error {
+		// The manager's next attempt needs the turn, so a dropped request must not keep it.
+		ctx, cancel := task.HalfOf(ctx)
+		defer cancel()
+		return r.attempt(ctx)
+	}
 	switch {
 	case r.tryTurn():
 		return r.runTurn(ctx, step)

@@ -37,7 +37,7 @@ func Open(cfg *Config, opts *Options) (*Backend, error) {
 	if err != nil {
 		return nil, err
 	}
-	b.closeClient = transport.transport.CloseIdleConnections
+	b.closeClient, b.reserve = transport.closeIdle, transport.reserve
 	return b, nil
 }
 

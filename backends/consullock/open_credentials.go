@@ -71,7 +71,7 @@ func withTLS(dial dialFunc, cfg *Config) dialFunc {
 		if err != nil {
 			return nil, err
 		}
-		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+		ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 		defer cancel()
 		conn := tls.Client(raw, configs.For(address))
 		if err := conn.HandshakeContext(ctx); err != nil {

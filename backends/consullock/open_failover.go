@@ -15,7 +15,13 @@ import (
 	"github.com/go-dlm/dlm/internal/backend/httpreply"
 )
 
-const dialTimeout = 3 * time.Second
+const (
+	dialTimeout = 3 * time.Second
+	// handshakeTimeout is longer, because a slow agent delays the handshake but not the dial.
+	handshakeTimeout = 4 * time.Second
+	// maxSilence is how long a renewal waits for an agent before later requests go to the next.
+	maxSilence = time.Second
+)
 
 // idleConnTimeout is short because all processes of a host share the agent's
 // connection limit. A backend that only waits keeps just its blocking query open.
@@ -25,6 +31,7 @@ const idleConnTimeout = time.Second
 // was not sent goes to the next agent at once. Any other is never repeated.
 type failover struct {
 	transport *http.Transport
+	reserve   *reserve
 	hosts     []string
 	token     func() string // replaces the client's token unless it returns ""
 
@@ -36,12 +43,32 @@ func newFailover(cfg *Config) *failover {
 	if dial == nil {
 		dial = (&net.Dialer{Timeout: dialTimeout, KeepAlive: 15 * time.Second}).DialContext
 	}
-	return &failover{hosts: slices.Clone(cfg.Addresses), token: tokenSource(cfg), transport: &http.Transport{
+	t := &failover{hosts: slices.Clone(cfg.Addresses), token: tokenSource(cfg), transport: &http.Transport{
 		DialContext:         dial,
 		DialTLSContext:      withTLS(dial, cfg),
-		MaxIdleConnsPerHost: maxCalls + maxRenewals,
+		MaxIdleConnsPerHost: maxCalls + maxUrgent + maxRenewals,
 		IdleConnTimeout:     idleConnTimeout,
 	}}
+	t.reserve = newReserve(t.transport)
+	return t
+}
+
+func (t *failover) closeIdle() {
+	t.transport.CloseIdleConnections()
+	t.reserve.transport.CloseIdleConnections()
+}
+
+// send sends a request to an agent. A renewal has no timeout that would move on from a
+// silent agent, so a timer does that for its repetition.
+func (t *failover) send(req *http.Request, agent int64) (*http.Response, error) {
+	ctx := req.Context()
+	if deadline, ok := ctx.Deadline(); ok && ctx.Value(urgentKey{}) != nil {
+		defer time.AfterFunc(min(maxSilence, time.Until(deadline)/8), func() { t.next(agent) }).Stop()
+	}
+	if t.reserve.serves(ctx) {
+		return t.reserve.transport.RoundTrip(req)
+	}
+	return t.transport.RoundTrip(req)
 }
 
 // RoundTrip implements [http.RoundTripper].
@@ -62,7 +89,7 @@ func (t *failover) RoundTrip(req *http.Request) (*http.Response, error) {
 			}
 			one.Body = body
 		}
-		resp, err := t.transport.RoundTrip(one)
+		resp, err := t.send(one, n)
 		switch {
 		case err == nil && hasResult(resp):
 			return resp, nil

@@ -49,7 +49,7 @@ func (e *entry) deleteTicket(ctx context.Context) error {
 	l := e.lock
 	marker := l.base + markerName
 	ops := append(deleteOps(l.base, e.ticket, e.delayKey), api.KVTxnOp{Verb: api.KVGetTree, Key: marker})
-	out, err := e.send(ctx, write{prefix: marker, ops: ops})
+	out, err := e.send(ctx, write{prefix: marker, ops: ops, urgent: true})
 	if err != nil || out.conflict != "" {
 		e.deleting = e.deleting || err != nil && !storeerr.HadNoEffect(err)
 		return cmp.Or(err, errChanged)

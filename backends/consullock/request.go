@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/consul/api"
@@ -17,10 +18,15 @@ import (
 
 // Limits on concurrent requests, blocking queries excluded. Each request occupies
 // a connection, and an agent accepts 200 per client address by default. Renewals
-// have their own limit, so that they never queue behind other requests.
+// have their own limit, and so have the writes of releases and renewals, so that they
+// never queue behind other requests.
 const (
-	maxCalls    = 32
+	maxCalls    = 24
+	maxUrgent   = 8
 	maxRenewals = 16
+	// renewalSlotTime is how long a renewal counts towards its limit. It may wait for much
+	// longer, and must not keep its own repetition from being sent.
+	renewalSlotTime = 3 * time.Second
 )
 
 const (
@@ -28,7 +34,7 @@ const (
 	maxTxnOps = 64
 	// blockingWait is how long a blocking query waits. Consul adds up to a sixteenth.
 	blockingWait    = 10 * time.Second
-	blockingTimeout = blockingWait + blockingWait/16 + 3*time.Second
+	blockingTimeout = blockingWait + blockingWait/16 + 5*time.Second
 )
 
 // call sends a request when a slot is free, and classifies its error.
@@ -38,9 +44,17 @@ func (b *Backend) call(ctx context.Context, slots chan struct{}, send func(conte
 	case <-ctx.Done():
 		return storeerr.NotApplied(noResponse(ctx))
 	}
-	defer func() { <-slots }()
+	leave := sync.OnceFunc(func() { <-slots })
+	defer leave()
+	if slots == b.renewalSlots {
+		defer time.AfterFunc(renewalSlotTime, leave).Stop()
+	}
+	if slots != b.slots {
+		ctx = context.WithValue(ctx, urgentKey{}, true)
+	}
 	defer pkg.Recover(&err)
 	traced, request := b.stalls.Trace(ctx)
+	defer request.Watch()()
 	if err = send(traced); err != nil && ctx.Err() != nil {
 		request.Abandon()
 	}
@@ -70,8 +84,8 @@ func writeOptions(ctx context.Context) *api.WriteOptions {
 }
 
 // txn sends a write transaction. If the response has errors, it had no effect.
-func (b *Backend) txn(ctx context.Context, ops api.TxnOps) (resp api.TxnResponse, err error) {
-	err = b.call(ctx, b.slots, func(ctx context.Context) error {
+func (b *Backend) txn(ctx context.Context, slots chan struct{}, ops api.TxnOps) (resp api.TxnResponse, err error) {
+	err = b.call(ctx, slots, func(ctx context.Context) error {
 		// The client's Txn method does not report the HTTP status.
 		var success struct{ Results json.RawMessage }
 		_, err := b.client.Raw().Write("/v1/txn", ops, &success, writeOptions(ctx))

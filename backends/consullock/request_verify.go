@@ -33,6 +33,6 @@ func mayHideKeys(meta *api.QueryMeta) bool {
 // checkReadable returns a permission error unless the token can read the lock at
 // base. Unlike a read, check-index reports a missing permission.
 func (b *Backend) checkReadable(ctx context.Context, base string) error {
-	_, err := b.txn(ctx, api.TxnOps{{KV: &api.KVTxnOp{Verb: api.KVCheckIndex, Key: base + lockName}}})
+	_, err := b.txn(ctx, b.slots, api.TxnOps{{KV: &api.KVTxnOp{Verb: api.KVCheckIndex, Key: base + lockName}}})
 	return err
 }

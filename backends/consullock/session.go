@@ -63,7 +63,8 @@ func (b *Backend) newPool() *sessionpool.Pool[sessionData, *entry] {
 	return sessionpool.New(sessionpool.Config[sessionData, *entry]{
 		Package: pkg, Mutex: &b.mu, Tasks: b.tasks,
 		Create: b.createSession, Renew: b.renewSession, Destroy: b.destroySession,
-		Started: b.sessionStarted, Lost: (*entry).reconcile,
+		RenewPause: func(ttl time.Duration) time.Duration { return max(min(ttl/6, 4*time.Second), 250*time.Millisecond) },
+		Started:    b.sessionStarted, Lost: (*entry).reconcile,
 	})
 }
 
@@ -94,7 +95,7 @@ func (b *Backend) createSession(ctx context.Context, ttl time.Duration) (session
 		return s, err
 	}
 	s.GuardKey = b.opts.Prefix + sessionSection + s.ID
-	switch out, err := b.commit(ctx, write{ops: []api.KVTxnOp{{Verb: api.KVLock, Key: s.GuardKey, Session: s.ID, Value: nonce()}}}); {
+	switch out, err := b.commit(ctx, write{ops: []api.KVTxnOp{{Verb: api.KVLock, Key: s.GuardKey, Session: s.ID, Value: nonce()}}, urgent: true}); {
 	case err != nil:
 		return s, err
 	case out.conflict != "":
@@ -119,9 +120,6 @@ func (b *Backend) destroySession(ctx context.Context, id string) {
 }
 
 func (b *Backend) renewSession(ctx context.Context, s *session) (time.Time, error) {
-	// The timeout leaves time to try other agents.
-	ctx, cancel := context.WithTimeout(ctx, max(min(s.TTL/6, 3*time.Second), 250*time.Millisecond))
-	defer cancel()
 	sent := time.Now()
 	return sent, b.call(ctx, b.renewalSlots, func(ctx context.Context) error {
 		// The client's Renew method drops the body of an error, which names its cause.
@@ -138,17 +136,6 @@ func (b *Backend) renewSession(ctx context.Context, s *session) (time.Time, erro
 		}
 		return cmp.Or(fromConsul(meta, err), sessionpool.ErrGone)
 	})
-}
-
-// tryRenew renews a session within half of the caller's time. A failure only
-// shortens the caller's lease.
-func (b *Backend) tryRenew(ctx context.Context, s *session) {
-	if deadline, ok := ctx.Deadline(); ok {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
-		defer cancel()
-	}
-	_ = b.sessions.Renew(ctx, s)
 }
 
 // rewriteGuard makes the writes on a session that are still in transit fail. It also

@@ -45,7 +45,7 @@ func (b *Backend) storeDeadline(ctx context.Context, s *session, start time.Time
 	if d.name != "" {
 		ops = append(ops, api.KVTxnOp{Verb: api.KVDelete, Key: d.name})
 	}
-	switch out, err := b.commit(ctx, write{ops: ops}); {
+	switch out, err := b.commit(ctx, write{ops: ops, urgent: true}); {
 	case err != nil:
 		return err
 	case out.conflict != "":

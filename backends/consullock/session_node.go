@@ -104,7 +104,7 @@ func (b *Backend) requestSession(ctx context.Context, s *sessionInfo) error {
 		in.Node, in.Behavior = "", api.SessionBehaviorRelease
 	}
 	var out struct{ ID string }
-	err := b.call(ctx, b.slots, func(ctx context.Context) error {
+	err := b.call(ctx, b.urgentSlots, func(ctx context.Context) error {
 		_, err := b.client.Raw().Write("/v1/session/create", in, &out, writeOptions(ctx))
 		return err
 	})
@@ -122,7 +122,7 @@ func (b *Backend) registerNode(ctx context.Context) error {
 		Node: sessionNode, Address: sessionNodeAddress,
 		Meta: map[string]string{"description": "Owns the sessions of dlm. Deregistering it releases all locks."},
 	}
-	resp, err := b.txn(ctx, api.TxnOps{{Node: &api.NodeTxnOp{Verb: api.NodeSet, Node: node}}})
+	resp, err := b.txn(ctx, b.slots, api.TxnOps{{Node: &api.NodeTxnOp{Verb: api.NodeSet, Node: node}}})
 	if err == nil && len(resp.Errors) > 0 {
 		return fmt.Errorf("consullock: registering node %s: %s", sessionNode, resp.Errors[0].What)
 	}

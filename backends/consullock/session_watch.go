@@ -12,9 +12,16 @@ const sessionWatchDelay = 100 * time.Millisecond
 // watchSession detects that a session was destroyed, by its guard key. The query
 // occupies a connection, so it runs only for holders. Waiters find out when they poll.
 func (b *Backend) watchSession(s *session) {
+	for b.awaitHolder(s) {
+		b.watchWhileHeld(s)
+	}
+}
+
+func (b *Backend) watchWhileHeld(s *session) {
 	ctx := s.Context()
+	defer b.keepConnection(ctx)()
 	var index uint64
-	for failures := 0; b.awaitHolder(s); {
+	for failures := 0; ctx.Err() == nil && b.hasHolder(s); {
 		kv, next, err := b.awaitKey(ctx, s.GuardKey, index)
 		if err == nil && (kv == nil || kv.Session != s.ID) {
 			err = b.sessions.Renew(ctx, s) // ends the session if it is really gone

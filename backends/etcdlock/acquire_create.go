@@ -28,7 +28,8 @@ func (a *acquisition) create(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r, err := b.puts.Do(ctx, a.req.Key, b.guarded(a.createTxn(holding, waiting), sessions))
+	t := b.guarded(a.createTxn(holding, waiting), sessions)
+	r, err := b.puts.Do(ctx, a.req.Key, b.followGuards(ctx, t, sessions))
 	leave()
 	if err != nil {
 		return a.createFailed(ctx, err, sessions)

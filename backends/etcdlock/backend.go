@@ -33,12 +33,14 @@ type Backend struct {
 	transport *transport
 	leases    pb.LeaseClient
 
-	// Puts and deletions are batched separately: a full database refuses only puts.
-	puts, deletes *batch.Sender[txn, result]
-	permitTries   *flow.Turns
-	queueReads    *flow.Turns
-	moveRenewals  *flow.Turns // by session
-	failover      *failoverDetector
+	// Releases and the moves of renewals never queue behind acquisitions. A full
+	// database also refuses only puts.
+	puts, moves, deletes *batch.Sender[txn, result]
+	purges               *flow.Turns
+	permitTries          *flow.Turns
+	queueReads           *flow.Turns
+	moveRenewals         *flow.Turns // by session
+	failover             *failoverDetector
 
 	version   atomic.Pointer[string] // of the server, once it has been accepted
 	pageDepth atomic.Int64           // a hint for scan; results do not depend on it
@@ -69,7 +71,10 @@ const (
 	// maxQueueReads limits the concurrent requests that list one lock's queue.
 	// Without it, a burst of waiters delays renewals until leases expire.
 	maxQueueReads = 16
-	nameLength    = 10
+	// maxPurges limits the concurrent cleanups after requests without a response. They
+	// cannot be batched, and are most frequent when the cluster is overloaded.
+	maxPurges  = 4
+	nameLength = 10
 	// maxAttempts limits how often a call starts over after a concurrent change.
 	maxAttempts       = 50
 	backgroundTimeout = 5 * time.Second
@@ -91,13 +96,15 @@ func newBackend(client *clientv3.Client, opts Options) *Backend {
 	b := &Backend{
 		client: client, opts: opts, name: rand.Text()[:nameLength], tasks: task.NewGroup(),
 		permitTries: flow.NewTurns(1), queueReads: flow.NewTurns(maxQueueReads), moveRenewals: flow.NewTurns(1),
+		purges:  flow.NewTurns(maxPurges),
 		entries: make(map[entryID]*entry), slots: make(map[string]*slots), dropping: make(map[ownedName]int),
 		checked: make(map[string]int64), listeners: make(map[string]*listener),
 	}
 	b.transport = newTransport(client, b.tasks, opts.Prefix+sessionSection+"probe")
 	b.leases = pb.NewLeaseClient(b.transport)
 	b.failover = &failoverDetector{tasks: b.tasks, poll: b.pollTerm}
-	b.puts, b.deletes, b.sessions = newSender(b.commit), newSender(b.commit), b.newSessionPool()
+	b.puts, b.moves, b.deletes = newSender(b.commit), newSender(b.commit), newSender(b.commit)
+	b.sessions = b.newSessionPool()
 	return b
 }
 
@@ -159,8 +166,10 @@ func (b *Backend) run(ctx context.Context, attempt func() error) error {
 func (b *Backend) Close() error {
 	if b.tasks.Stop() {
 		b.puts.Close()
+		b.moves.Close()
 		b.deletes.Close()
 		b.puts.Wait()
+		b.moves.Wait()
 		b.deletes.Wait()
 		b.tasks.Wait()
 		b.sessions.Close()

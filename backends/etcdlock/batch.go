@@ -28,7 +28,8 @@ type commitFunc func(context.Context, txn) (result, error)
 // ticket name, and guard keys are never rewritten in a batch.
 func newSender(commit commitFunc) *batch.Sender[txn, result] {
 	return batch.New(batch.Config[txn, result]{
-		Package: pkg, MaxCalls: maxBatch, MaxInFlight: maxBatchesInFlight, One: commit, Many: (&combiner{commit: commit}).send,
+		Package: pkg, MaxCalls: maxBatch, MaxInFlight: maxBatchesInFlight, Many: (&combiner{commit: commit}).send,
+		One: func(ctx context.Context, t txn) (result, error) { return commit(ctx, t.dequeued()) },
 	})
 }
 
@@ -38,6 +39,9 @@ type combiner struct {
 }
 
 func (c *combiner) send(ctx context.Context, calls []txn) (results []result, err error) {
+	for i := range calls {
+		calls[i] = calls[i].dequeued()
+	}
 	if c.pause.Add(-1) < 0 {
 		results, err = c.flat(ctx, calls)
 	}

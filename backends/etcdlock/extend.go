@@ -35,6 +35,7 @@ func (b *Backend) Extend(ctx context.Context, batch []driver.Renewal) {
 		}
 		unknown := b.verifyGrants(ctx, renewals, hedgeDelay)
 		b.findGrants(ctx, unknown, hedgeDelay)
+		b.renewAgedSessions(ctx, renewals)
 		b.extendGrants(ctx, renewals, start)
 	}
 }
@@ -102,6 +103,27 @@ func (b *Backend) adoptGrant(r *renewal, list []ticket, readAt int64) error {
 	}
 	r.e.granted = true
 	return nil
+}
+
+// renewAgedSessions renews the leases that a stall has left too old. That takes one
+// request for each, whereas moving their tickets takes a write for each ticket.
+func (b *Backend) renewAgedSessions(ctx context.Context, renewals []*renewal) {
+	var aged []*session
+	b.mu.Lock()
+	for _, r := range renewals {
+		if r.Err != nil {
+			continue
+		}
+		if s := r.e.lease.Session(); s.WorthRenewing() && !s.Lasts(0) && !slices.Contains(aged, s) {
+			aged = append(aged, s)
+		}
+	}
+	b.mu.Unlock()
+	var wg sync.WaitGroup
+	for _, s := range aged {
+		wg.Go(func() { b.sessions.TryRenew(ctx, s) })
+	}
+	wg.Wait()
 }
 
 // extendGrants completes the renewals. Moves run concurrently, so they are batched.

@@ -3,51 +3,37 @@ package etcdlock
 import (
 	"context"
 	"time"
+
+	"github.com/go-dlm/dlm/internal/backend/hedge"
 )
+
+// maxHedgeDelay bounds how far slow responses postpone a request to another member.
+const maxHedgeDelay = 8 * time.Second
 
 func (b *Backend) endpoints() int { return len(b.client.Endpoints()) }
 
-// hedge repeats a request after each delay without a response, and returns the first
-// success. The client picks endpoints in turn and cannot tell that a member hangs.
+// hedgeDelay lengthens a delay while responses are slow, so that a slow cluster does not
+// get every request several times.
+func (b *Backend) hedgeDelay(least time.Duration) time.Duration {
+	return b.transport.latency.Patience(least, min(8*least, maxHedgeDelay))
+}
+
+// slowTimeout lengthens the timeout of work in the background while responses are slow.
+func (b *Backend) slowTimeout(timeout time.Duration) time.Duration {
+	return timeout + 2*b.transport.latency.Patience(0, maxHedgeDelay)
+}
+
+// tryEndpoints repeats a request after each delay without a response, and returns the
+// first success. The client picks endpoints in turn and cannot tell that a member hangs.
 // Other requests take turns too, so the rounds may miss a member until the transport
 // switches to it. The delay doubles with each round.
-// An error counts only when no other request is in flight.
-func hedge[T any](ctx context.Context, endpoints int, delay time.Duration, request func(context.Context) (T, error)) (T, error) {
-	type response struct {
-		value T
-		err   error
+func tryEndpoints[T any](ctx context.Context, endpoints int, delay time.Duration, request func(context.Context) (T, error)) (T, error) {
+	send := func(ctx context.Context) (_ T, err error) {
+		defer pkg.Recover(&err)
+		return request(ctx)
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	responses := make(chan response)
-	send := func() {
-		var r response
-		defer func() { responses <- r }()
-		defer pkg.Recover(&r.err)
-		r.value, r.err = request(ctx)
+	if endpoints < 2 {
+		return send(ctx)
 	}
-	go send()
-	next := time.After(delay)
-	for sent, inFlight := 1, 1; ; {
-		select {
-		case r := <-responses:
-			if inFlight--; r.err != nil && inFlight > 0 {
-				continue
-			}
-			cancel()
-			for range inFlight {
-				<-responses
-			}
-			return r.value, r.err
-		case <-next:
-			if endpoints < 2 || ctx.Err() != nil {
-				continue
-			}
-			go send()
-			if sent, inFlight = sent+1, inFlight+1; sent%endpoints == 0 {
-				delay *= 2
-			}
-			next = time.After(delay)
-		}
-	}
+	return hedge.Do(ctx, func(sent int) time.Duration { return delay << (sent / endpoints) }, send)
 }

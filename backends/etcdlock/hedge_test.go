@@ -59,7 +59,7 @@ func TestHedge(t *testing.T) {
 				defer cancel()
 				var next atomic.Int32
 				start := time.Now()
-				got, err := hedge(ctx, c.members, pause, func(ctx context.Context) (int, error) {
+				got, err := tryEndpoints(ctx, c.members, pause, func(ctx context.Context) (int, error) {
 					return c.answers[next.Add(1)-1](ctx)
 				})
 				if got != c.want || fmt.Sprint(err) != fmt.Sprint(c.err) || time.Since(start) != c.took {

@@ -108,6 +108,11 @@ func (b *Backend) deleteTicket(ctx context.Context, key, name string, rev int64)
 // Deletions compare the create revision, not the owner, because they too can
 // arrive late, when the owner has a new ticket under the same name.
 func (b *Backend) purge(ctx context.Context, e *entry) error {
+	leave, err := b.purges.Take(ctx, "")
+	if err != nil {
+		return err
+	}
+	defer leave()
 	b.mu.Lock()
 	t, sessions := deleteTxn(e.name, e.rev, clientv3.OpGet(e.name)), e.pending.Sessions()
 	b.mu.Unlock()
@@ -140,7 +145,7 @@ func (b *Backend) purge(ctx context.Context, e *entry) error {
 // purgeInBackground purges a dropped entry, until that succeeds or the backend closes.
 func (b *Backend) purgeInBackground(e *entry) {
 	for failures := 1; !b.tasks.Stopped(); failures++ {
-		ctx, cancel := context.WithTimeout(b.tasks.Context(), backgroundTimeout)
+		ctx, cancel := context.WithTimeout(b.tasks.Context(), b.slowTimeout(backgroundTimeout)<<min(failures-1, 2))
 		err := b.purge(ctx, e)
 		cancel()
 		if err == nil {

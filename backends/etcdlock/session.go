@@ -38,6 +38,7 @@ func (b *Backend) newSessionPool() *sessionpool.Pool[leaseState, *entry] {
 	return sessionpool.New(sessionpool.Config[leaseState, *entry]{
 		Package: pkg, Mutex: &b.mu, Tasks: b.tasks,
 		Create: b.createSession, Renew: b.renewSession, Destroy: b.destroySession,
+		RenewPause: func(ttl time.Duration) time.Duration { return b.hedgeDelay(min(ttl/12, time.Second)) },
 		Started: func(s *session) {
 			for _, l := range b.listeners {
 				l.watchSession(s)
@@ -73,7 +74,7 @@ func (b *Backend) sessionLost(e *entry) {
 // createSession hedges both steps. A surplus lease has no keys and expires, and a
 // second put only advances the guard.
 func (b *Backend) createSession(ctx context.Context, class time.Duration) (sessionInfo, error) {
-	info, err := hedge(ctx, b.endpoints(), createHedgeDelay, func(ctx context.Context) (sessionInfo, error) {
+	info, err := tryEndpoints(ctx, b.endpoints(), b.hedgeDelay(createHedgeDelay), func(ctx context.Context) (sessionInfo, error) {
 		return b.grantLease(ctx, class)
 	})
 	if err == nil {
@@ -113,6 +114,26 @@ func (b *Backend) guarded(t txn, sessions []*session) txn {
 	for _, s := range sessions {
 		t.guards = append(t.guards, guard{s.GuardKey, s.Guard})
 		t.otherwise = append(t.otherwise, clientv3.OpGet(s.GuardKey))
+	}
+	return t
+}
+
+// followGuards lets a queued transaction use the guards of the time when it is sent.
+// Otherwise the purge after one timeout would make every queued acquisition fail.
+// A caller that has left may have been purged already, so it keeps its old guards.
+func (b *Backend) followGuards(caller context.Context, t txn, sessions []*session) txn {
+	guards := t.guards
+	t.latestGuards = func() []guard {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		if caller.Err() != nil {
+			return guards
+		}
+		latest := make([]guard, len(sessions))
+		for i, s := range sessions {
+			latest[i] = guard{s.GuardKey, s.Guard}
+		}
+		return latest
 	}
 	return t
 }

@@ -40,7 +40,7 @@ func (b *Backend) ensureLease(ctx context.Context, e *entry, ttl time.Duration) 
 	if err != nil {
 		return b.classify(ctx, err)
 	}
-	r, err := b.puts.Do(ctx, e.name, t)
+	r, err := b.moves.Do(ctx, e.name, t)
 	return b.classify(ctx, b.finishMove(e, to, r, err))
 }
 
@@ -121,7 +121,7 @@ func (b *Backend) finishMove(e *entry, to *session, r result, err error) error {
 
 // moveWaiter keeps a waiter's position when its lease is about to expire.
 func (b *Backend) moveWaiter(e *entry, ttl time.Duration) {
-	ctx, cancel := context.WithTimeout(b.tasks.Context(), backgroundTimeout)
+	ctx, cancel := context.WithTimeout(b.tasks.Context(), b.slowTimeout(backgroundTimeout))
 	defer cancel()
 	_ = b.ensureLease(ctx, e, ttl) // the next poll tries again
 }

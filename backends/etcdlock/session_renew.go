@@ -24,15 +24,11 @@ type keepAliveStream struct {
 
 // renewSession returns the time from which the lease lasts for its whole TTL.
 func (b *Backend) renewSession(ctx context.Context, s *session) (time.Time, error) {
-	ctx, cancel := context.WithTimeout(ctx, max(s.TTL/6, 2*time.Second))
-	defer cancel()
-	return hedge(ctx, b.endpoints(), min(s.TTL/12, time.Second), func(ctx context.Context) (time.Time, error) {
-		from, direct, err := b.keepAlive(ctx, s)
-		if !direct && (err == nil || errors.Is(err, sessionpool.ErrGone)) {
-			return b.readLeaseStart(ctx, s)
-		}
-		return from, err
-	})
+	from, direct, err := b.keepAlive(ctx, s)
+	if !direct && (err == nil || errors.Is(err, sessionpool.ErrGone)) {
+		return b.readLeaseStart(ctx, s)
+	}
+	return from, err
 }
 
 // keepAlive sends one renewal and returns when it was sent. A stream is reused
@@ -47,6 +43,9 @@ func (b *Backend) keepAlive(ctx context.Context, s *session) (_ time.Time, direc
 	}
 	stop, sent := context.AfterFunc(ctx, stream.close), time.Now()
 	ttl, err := stream.renew(s.Data.id)
+	if err == nil {
+		b.transport.latency.Observe(time.Since(sent))
+	}
 	idle, direct := s.Data.idle, stream.direct
 	// While a stream is open, the proxy goes on renewing for a stalled process.
 	if !stop() || err != nil || !direct {

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/latency"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
@@ -46,6 +47,7 @@ type transport struct {
 	probed  string // a key that the user may read
 	stockKV clientv3.KV
 
+	latency     latency.Estimate
 	checking    atomic.Bool
 	lastFailure atomic.Pointer[error] // nil after a response from etcd
 
@@ -132,10 +134,10 @@ func (c *connection) begin(parent context.Context) (_ context.Context, end func(
 	if c.GetState() == connectivity.TransientFailure {
 		c.suspect()
 	}
-	timer := time.AfterFunc(silentAfter, func() {
+	timer := time.AfterFunc(c.t.patience(), func() {
 		for ctx.Err() == nil {
 			c.suspect()
-			_ = task.Sleep(ctx, silentAfter)
+			_ = task.Sleep(ctx, c.t.patience())
 		}
 	})
 	return ctx, func() {
@@ -158,7 +160,11 @@ func (c *connection) invoke(parent context.Context, method string, req, reply an
 			end()
 		}
 	})
+	sent := time.Now()
 	err := c.Invoke(ctx, method, req, reply, append(slices.Clip(opts), stopRetries)...)
+	if err == nil {
+		c.t.latency.Observe(time.Since(sent))
+	}
 	switch r, ok := reply.(interface{ GetHeader() *pb.ResponseHeader }); {
 	case err == nil && ok && r.GetHeader() == nil:
 		err = errBadResponse

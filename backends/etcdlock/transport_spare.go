@@ -18,9 +18,14 @@ const (
 	// silentAfter is the length of each step before a connection is replaced: a
 	// request is slow, then probes are, and they still are after a spare has responded.
 	silentAfter = 500 * time.Millisecond
-	// spareTimeout bounds connecting and probing.
+	// maxSilence bounds how far slow responses lengthen the first two steps.
+	maxSilence = 4 * time.Second
+	// spareTimeout bounds connecting and probing, together with the usual response time.
 	spareTimeout = 3 * time.Second
 )
+
+// patience returns how long a request may go without a response before its connection is suspect.
+func (t *transport) patience() time.Duration { return t.latency.Patience(silentAfter, maxSilence) }
 
 // current returns the connection for a new request. A spare is kept until it fails.
 func (t *transport) current() *connection {
@@ -92,7 +97,7 @@ func (c *connection) check(ctx context.Context) {
 	})
 	if c.GetState() == connectivity.TransientFailure {
 		c.ResetConnectBackoff() // it grows to two minutes
-	} else if task.Sleep(unanswered, silentAfter) != nil {
+	} else if task.Sleep(unanswered, c.t.patience()) != nil {
 		return
 	}
 	switch spare := c.t.dialSpare(unanswered); {
@@ -129,7 +134,7 @@ func (t *transport) probe(ctx context.Context, conn *grpc.ClientConn, opts ...gr
 // dialSpare connects to all endpoints. It returns the first connection that serves
 // a probe, or nil.
 func (t *transport) dialSpare(ctx context.Context) (first *grpc.ClientConn) {
-	ctx, cancel := context.WithTimeout(ctx, spareTimeout)
+	ctx, cancel := context.WithTimeout(ctx, spareTimeout+t.latency.Patience(0, 2*maxSilence))
 	defer cancel()
 	var dials sync.WaitGroup
 	var once sync.Once

@@ -26,6 +26,16 @@ type txn struct {
 	then, otherwise []clientv3.Op
 	// access needs the same permissions and quota as the transaction. It is never run.
 	access []clientv3.Op
+	// latestGuards, if set, replaces guards when the transaction leaves its queue.
+	latestGuards func() []guard
+}
+
+// dequeued returns the transaction to send now.
+func (t txn) dequeued() txn {
+	if t.latestGuards != nil {
+		t.guards = t.latestGuards()
+	}
+	return t
 }
 
 // guard is the expected revision of a session's guard key.
@@ -114,7 +124,7 @@ func (b *Backend) send(ctx context.Context, t txn) (_ result, err error) {
 
 // commitHedged sends operations that are safe to repeat, which also covers a failover.
 func (b *Backend) commitHedged(ctx context.Context, delay time.Duration, ops ...clientv3.Op) (result, error) {
-	return hedge(ctx, b.endpoints(), delay, func(ctx context.Context) (result, error) {
+	return tryEndpoints(ctx, b.endpoints(), b.hedgeDelay(delay), func(ctx context.Context) (result, error) {
 		for {
 			if r, err := b.send(ctx, txn{then: ops}); !errors.Is(err, errReplaced) {
 				return r, err

@@ -20,8 +20,11 @@ import (
 func init() { dlmurl.Register(parseURL, "etcd", "etcds") }
 
 const (
-	urlDialTimeout = 3 * time.Second
+	// urlDialTimeout limits connecting and logging in, which takes several round trips.
+	urlDialTimeout = 15 * time.Second
 	urlKeepAlive   = 5 * time.Second
+	// urlKeepAliveTimeout outlasts a stall. The transport leaves a dead connection much sooner.
+	urlKeepAliveTimeout = 20 * time.Second
 )
 
 func parseURL(text string, env dlmurl.Env) (*dlmurl.Store, error) {
@@ -52,7 +55,7 @@ func urlConfig(u *storeurl.URL) (clientConfig, []string) {
 	implied := endpoint.FromEnv && endpoint.Scheme == "" && u.Getenv("ETCDCTL_CACERT")+u.Getenv("ETCDCTL_CERT") != ""
 	secure := u.Scheme == "etcds" || endpoint.Scheme == "https" || implied
 	cfg := clientConfig{Config: clientv3.Config{
-		DialTimeout: urlDialTimeout, DialKeepAliveTime: urlKeepAlive, DialKeepAliveTimeout: urlKeepAlive,
+		DialTimeout: urlDialTimeout, DialKeepAliveTime: urlKeepAlive, DialKeepAliveTimeout: urlKeepAliveTimeout,
 		Logger: zap.NewNop(),
 	}}
 	if source := u.TLSSource(secure, "etcds", storeurl.TLSEnv{CA: "ETCDCTL_CACERT", Cert: "ETCDCTL_CERT", Key: "ETCDCTL_KEY"}); source != nil {

@@ -17,7 +17,7 @@ import (
 const (
 	// probeAfter is how long the watch stream may be idle before it is probed.
 	probeAfter = 3 * time.Second
-	// watchTimeout is how long it may be silent before Listen fails.
+	// watchTimeout is how long it may be silent before Listen fails, while responses are fast.
 	watchTimeout = 2 * probeAfter
 	tickInterval = 200 * time.Millisecond
 )
@@ -171,15 +171,16 @@ func (b *Backend) notifyLoss(manager string, e driver.Event) {
 // probe tests an idle stream by creating a watch; the gRPC proxy does not support
 // progress requests. The mutex is held.
 func (l *listener) probe(now time.Time) {
+	timeout := l.b.slowTimeout(watchTimeout)
 	switch idle := now.Sub(l.lastResponse); {
-	case idle > watchTimeout:
-		l.fail(&driver.UnreachableError{Err: fmt.Errorf("no response on the watch stream for %v", watchTimeout)})
+	case idle > timeout:
+		l.fail(&driver.UnreachableError{Err: fmt.Errorf("no response on the watch stream for %v", timeout.Round(time.Second))})
 	case idle > probeAfter && l.cancelProbe == nil:
 		l.cancelProbe = l.watch(l.unusedKey("probe"), "", func(*clientv3.WatchResponse) {
 			l.cancelProbe()
 			l.cancelProbe = nil
 		})
-	case idle > probeAfter+silentAfter:
+	case idle > probeAfter+l.b.transport.patience():
 		l.conn.suspect()
 	}
 }

@@ -40,7 +40,7 @@ func (l *listener) reloadLoop(ctx context.Context) {
 
 func (l *listener) reload(ctx context.Context, locks []*trackedLock) error {
 	b := l.b
-	ctx, cancel := context.WithTimeout(ctx, watchTimeout)
+	ctx, cancel := context.WithTimeout(ctx, b.slowTimeout(watchTimeout))
 	defer cancel()
 	reads := make([]clientv3.Op, len(locks))
 	for i, t := range locks {

@@ -47,6 +47,8 @@ type call[Req, Res any] struct {
 	ctx     context.Context
 	req     Req
 	request *request // nil until the call is sent
+	// returned is closed when Do returns.
+	returned chan struct{}
 
 	reply Reply
 	res   Res
@@ -70,7 +72,8 @@ func New[Req, Res any](cfg Config[Req, Res]) *Sender[Req, Res] {
 // Do sends a call and returns its result. If ctx ends before the call is sent,
 // it never will be, and the error matches [driver.ErrNotApplied].
 func (s *Sender[Req, Res]) Do(ctx context.Context, key string, req Req) (res Res, err error) {
-	c := &call[Req, Res]{ctx: ctx, req: req, reply: NewReply()}
+	c := &call[Req, Res]{ctx: ctx, req: req, reply: NewReply(), returned: make(chan struct{})}
+	defer close(c.returned)
 	end, err := s.queue.Enter(key, c)
 	if err != nil {
 		return res, err
@@ -134,6 +137,15 @@ func (s *Sender[Req, Res]) send(take func() []*call[Req, Res]) {
 		}
 	}
 	Deliver(s.queue, calls, func(c *call[Req, Res]) Reply { return c.reply })
+	if errors.Is(err, ErrSendAlone) {
+		// The callers' own requests take the batch's place among those in flight.
+		for _, c := range calls {
+			select {
+			case <-c.returned:
+			case <-s.ctx.Done():
+			}
+		}
+	}
 }
 
 // claim marks calls as sent. It drops those whose callers may already have left.

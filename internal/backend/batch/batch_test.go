@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 
@@ -41,6 +42,35 @@ func queued(t *testing.T, many manyFunc) (s *batch.Sender[string, string], calls
 		calls = append(calls, p)
 	}
 	return s, calls[1:], func() { close(respond); synctest.Wait() }
+}
+
+func TestCallsThatGoAloneStayInTheWindow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var sent atomic.Int32
+		respond := make(chan struct{})
+		defer close(respond)
+		s := batch.New(batch.Config[string, string]{
+			MaxCalls: 10, MaxInFlight: 1,
+			One: func(context.Context, string) (string, error) {
+				sent.Add(1)
+				<-respond
+				return "", nil
+			},
+		})
+		defer s.Close()
+		call := func(key string) {
+			go func() { _, _ = s.Do(t.Context(), key, key) }()
+			synctest.Wait()
+		}
+		call("first")
+		call("queued")
+		respond <- struct{}{}
+		synctest.Wait()
+		call("third")
+		if n := sent.Load(); n != 2 {
+			t.Errorf("%d calls were sent, want the third to wait", n)
+		}
+	})
 }
 
 func TestResults(t *testing.T) {

@@ -3,8 +3,8 @@
 // its sessions, replaces one whose renewals fail, and destroys unused ones.
 //
 // The backend's mutex guards the pool, its sessions and their members, so a
-// ticket and its session change in one step. Get, Renew and Close lock it. The
-// caller must hold it for every other method.
+// ticket and its session change in one step. Get, Renew, TryRenew and Close lock
+// it. The caller must hold it for every other method.
 //
 // D is the store's data about a session, and T the backend's record of a ticket.
 package sessionpool
@@ -14,16 +14,21 @@ import (
 	"fmt"
 	"iter"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/hedge"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
 const (
-	requestTimeout = 5 * time.Second
+	// createTimeout limits the creation of a session, which takes several requests.
+	// Another attempt starts beside it after each createPause.
+	createTimeout  = 30 * time.Second
+	createPause    = 5 * time.Second
 	destroyTimeout = time.Second
 )
 
@@ -39,6 +44,9 @@ type Config[D, T any] struct {
 	// Renew returns a time from which the session lasts for its whole TTL,
 	// usually when the request was sent. It returns [ErrGone] if the session has ended.
 	Renew func(ctx context.Context, s *Session[D, T]) (time.Time, error)
+	// RenewPause returns how long a renewal of a session with this TTL goes without a
+	// response before Renew is called again. The earlier call goes on.
+	RenewPause func(ttl time.Duration) time.Duration
 	// Destroy tries to end a session in the store, where it may be gone already.
 	Destroy func(ctx context.Context, id string)
 
@@ -111,11 +119,16 @@ func (p *Pool[D, T]) findOrCreate(class time.Duration) (*Session[D, T], *creatio
 }
 
 func (p *Pool[D, T]) create(class time.Duration, c *creation) {
-	info, err := p.callCreate(class)
+	s, surplus, err := p.createOne(class)
+	if err == nil && s.Age(time.Now()) > s.TTL/4 {
+		// Get would otherwise replace it at once, with one that takes as long.
+		if from, err := p.callRenew(s.ctx, s); err == nil && from.After(s.renewed) {
+			s.renewed = from
+		}
+	}
 	p.cfg.Mutex.Lock()
 	delete(p.creating, class)
 	if err == nil {
-		s := newSession[D, T](p.cfg.Tasks.Context(), info, class)
 		p.current[class], p.live[s.ID] = s, s
 		p.cfg.Tasks.Go(func() { p.keepAlive(s) })
 		p.cfg.Started(s)
@@ -125,16 +138,31 @@ func (p *Pool[D, T]) create(class time.Duration, c *creation) {
 		c.err = storeerr.NotApplied(fmt.Errorf("creating a session: %w", err))
 	}
 	close(c.done)
-	if err != nil && info.ID != "" {
-		_ = p.destroy(info.ID)
+	for _, id := range surplus {
+		_ = p.destroy(id)
 	}
 }
 
-func (p *Pool[D, T]) callCreate(class time.Duration) (_ Info[D], err error) {
-	defer p.cfg.Package.Recover(&err)
-	ctx, cancel := context.WithTimeout(p.cfg.Tasks.Context(), requestTimeout)
+// createOne also returns the IDs of the sessions that other attempts have left.
+func (p *Pool[D, T]) createOne(class time.Duration) (_ *Session[D, T], surplus []string, _ error) {
+	ctx, cancel := context.WithTimeout(p.cfg.Tasks.Context(), createTimeout)
 	defer cancel()
-	return p.cfg.Create(ctx, class)
+	var mu sync.Mutex
+	info, err := hedge.Do(ctx, func(int) time.Duration { return createPause }, func(ctx context.Context) (info Info[D], err error) {
+		defer p.cfg.Package.Recover(&err)
+		info, err = p.cfg.Create(ctx, class)
+		mu.Lock()
+		defer mu.Unlock()
+		if info.ID != "" {
+			surplus = append(surplus, info.ID)
+		}
+		return info, err
+	})
+	if err != nil {
+		return nil, surplus, err
+	}
+	surplus = slices.DeleteFunc(surplus, func(id string) bool { return id == info.ID })
+	return newSession[D, T](p.cfg.Tasks.Context(), info, class), surplus, nil
 }
 
 // destroy may fail, because the session also expires by itself.

@@ -49,6 +49,7 @@ func run(t *testing.T, test func(*testing.T, *fixture)) {
 				})
 				return info, err
 			},
+			RenewPause: func(ttl time.Duration) time.Duration { return ttl / 6 },
 			Renew: func(context.Context, *session) (sent time.Time, err error) {
 				sent = time.Now()
 				f.request(func() { f.renewals, err = f.renewals+1, f.renewErr })

@@ -1,10 +1,12 @@
 package sessionpool
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
 
+	"github.com/go-dlm/dlm/internal/backend/hedge"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
@@ -40,11 +42,33 @@ func (p *Pool[D, T]) Renew(ctx context.Context, s *Session[D, T]) error {
 	return err
 }
 
-func (p *Pool[D, T]) callRenew(ctx context.Context, s *Session[D, T]) (_ time.Time, err error) {
-	defer p.cfg.Package.Recover(&err)
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+// TryRenew renews a session within half of the caller's time. It is for a caller that
+// can go on without.
+func (p *Pool[D, T]) TryRenew(ctx context.Context, s *Session[D, T]) {
+	ctx, cancel := task.HalfOf(ctx)
 	defer cancel()
-	return p.cfg.Renew(ctx, s)
+	_ = p.Renew(ctx, s)
+}
+
+// callRenew waits for a response for as long as that could still be of use.
+func (p *Pool[D, T]) callRenew(ctx context.Context, s *Session[D, T]) (time.Time, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.TTL)
+	defer cancel()
+	first := p.cfg.RenewPause(s.TTL)
+	pause := func(sent int) time.Duration { return max(first, min(first<<min(sent-1, 16), s.TTL/6)) }
+	type outcome struct {
+		from time.Time
+		gone error // it is final, so it does not wait for the other attempts
+	}
+	result, err := hedge.Do(ctx, pause, func(ctx context.Context) (_ outcome, err error) {
+		defer p.cfg.Package.Recover(&err)
+		from, err := p.cfg.Renew(ctx, s)
+		if errors.Is(err, ErrGone) {
+			return outcome{gone: err}, nil
+		}
+		return outcome{from: from}, err
+	})
+	return result.from, cmp.Or(err, result.gone)
 }
 
 // keepAlive renews a session every quarter of its TTL, and sooner on request or

@@ -73,6 +73,14 @@ func CleanupContext(parent context.Context, minimum time.Duration) (context.Cont
 	return ctx, cancel
 }
 
+// HalfOf returns a context with half of the time that parent has left, if that has a deadline.
+func HalfOf(parent context.Context) (context.Context, context.CancelFunc) {
+	if deadline, ok := parent.Deadline(); ok {
+		return context.WithTimeout(parent, time.Until(deadline)/2)
+	}
+	return context.WithCancel(parent)
+}
+
 // Backoff returns the pause after consecutive failures. It doubles from 25 ms
 // to one second, with 50 % jitter.
 func Backoff(failures int) time.Duration {
