@@ -2,7 +2,6 @@ package redislock
 
 import (
 	"cmp"
-	"sync/atomic"
 
 	"github.com/redis/go-redis/v9"
 
@@ -23,9 +22,7 @@ type Backend struct {
 	failover  *failoverGuard // nil without SafeFailover
 	lister    *listing.Lister
 	tasks     *task.Group
-
-	verified  atomic.Bool
-	verifying chan struct{} // held by the call that tests the server
+	setup     *task.Setup // runs verify
 }
 
 var (
@@ -56,8 +53,8 @@ func New(client redis.UniversalClient, opts *Options) (*Backend, error) {
 		opts:      o,
 		retention: newRetention(&o),
 		tasks:     task.NewGroup(),
-		verifying: make(chan struct{}, 1),
 	}
+	b.setup = task.NewSetup(b.tasks, b.verify)
 	if o.SafeFailover {
 		b.scripts, b.failover = pausableScripts, &failoverGuard{conn: b.conn, tasks: b.tasks, terms: make(map[string]term)}
 	}

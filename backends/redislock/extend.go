@@ -18,7 +18,7 @@ func (b *Backend) Extend(ctx context.Context, batch []driver.Renewal) {
 		return
 	}
 	tooLong := func(r driver.Renewal) bool { return b.opts.checkTTL(r.Lease.TTL) != nil }
-	shared := len(batch) > 1 && !slices.ContainsFunc(batch, tooLong) && b.conn.IsSingle(ctx)
+	shared := len(batch) > 1 && !slices.ContainsFunc(batch, tooLong) && b.conn.RenewsTogether(ctx)
 	if shared {
 		call := b.renewalCall(batch, true)
 		call.FailIfMigrating = true

@@ -147,7 +147,10 @@ type QuorumOptions struct {
 	// NodeTimeout limits the wait for one node in each round of a call. A slower
 	// node has no vote in that round, and never delays a majority. It is also how
 	// long a non-waiting acquisition retries after a split vote. It must be between
-	// 1ms and 1m. Defaults to 250ms, or half the TTL if that is less.
+	// 1ms and 1m. By default, a call waits for a majority until its context ends,
+	// and then 250ms for the other nodes, or up to 1s more if the majority was slow.
+	// A renewal always waits for a majority until its context's deadline. A vote
+	// takes at most half the TTL.
 	NodeTimeout time.Duration
 	// MaxTTL bounds the TTL of all locks. A node that comes back without its
 	// data does not vote for this long, so that nothing which it had granted

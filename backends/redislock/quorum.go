@@ -34,7 +34,10 @@ func NewQuorum(clients []redis.UniversalClient, opts *QuorumOptions) (*Quorum, e
 	if err != nil {
 		return nil, err
 	}
-	backend, err := quorum.New(clients, quorum.Options(o))
+	backend, err := quorum.New(clients, quorum.Options{
+		Prefix: o.Prefix, LivenessWindow: o.LivenessWindow, KeepTokens: o.KeepTokens, NodeTimeout: o.NodeTimeout, MaxTTL: o.MaxTTL,
+		WaitForMajority: opts == nil || opts.NodeTimeout == 0,
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -59,6 +59,6 @@ func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) ([]
 // handOver runs a script that makes room on a lock and serves its queue.
 func (b *Backend) handOver(ctx context.Context, key string, call server.Call) (*server.Reply, error) {
 	t, _ := b.failover.current(ctx, key) // without a term, the next waiter's poll serves the queue
-	call.Keys = b.keys(key)
+	call.Keys, call.Release = b.keys(key), true
 	return b.conn.Do(ctx, b.failover.apply(call, t))
 }

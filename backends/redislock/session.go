@@ -10,21 +10,15 @@ import (
 // ready starts every call. It tests the server and the user's permissions until that
 // has succeeded once.
 func (b *Backend) ready(ctx context.Context) error {
-	if err := server.Admit(ctx, b.tasks); err != nil || b.verified.Load() {
+	if err := server.Admit(ctx, b.tasks); err != nil {
 		return err
 	}
-	select {
-	case b.verifying <- struct{}{}:
-		defer func() { <-b.verifying }()
-	case <-ctx.Done():
-		return storeerr.NotApplied(b.conn.NoResponse(ctx))
-	}
-	if b.verified.Load() {
-		return nil
-	}
+	return storeerr.NotApplied(b.setup.Wait(ctx, b.conn.NoResponse))
+}
+
+func (b *Backend) verify(ctx context.Context) error {
 	_, err := b.conn.Verify(ctx)
-	b.verified.Store(err == nil)
-	return storeerr.NotApplied(err)
+	return err
 }
 
 // run runs a script on one lock.

@@ -20,7 +20,8 @@ func parseClientParams[T redis.Options | redis.ClusterOptions | redis.FailoverOp
 			r.Failf("parameter %s sends commands to replicas, but locks need the primary; remove it", name)
 		}
 	}
-	params := url.Values{"dial_timeout": {"3s"}, "read_timeout": {"3s"}, "write_timeout": {"3s"}, "pool_size": {"8"}}
+	// The timeouts are just below a manager's, so that an error can name the step that failed.
+	params := url.Values{"dial_timeout": {"4s"}, "read_timeout": {"4s"}, "write_timeout": {"4s"}, "pool_size": {"8"}}
 	maps.Copy(params, r.Params)
 	// go-redis panics on pool sizes that are negative or overflow an int32.
 	for _, name := range []string{"pool_size", "min_idle_conns", "max_idle_conns", "max_active_conns"} {

@@ -66,7 +66,15 @@ type Surveyor struct {
 
 // Recent returns the last survey's result, unless it is too old.
 func (s *Surveyor) Recent() (Topology, bool) {
-	if t := s.last.Load(); t != nil && time.Since(t.taken) < surveyLifetime {
+	if t, ok := s.Last(); ok && time.Since(t.taken) < surveyLifetime {
+		return t, true
+	}
+	return Topology{}, false
+}
+
+// Last returns the last survey's result, however old it is.
+func (s *Surveyor) Last() (Topology, bool) {
+	if t := s.last.Load(); t != nil {
 		return *t, true
 	}
 	return Topology{}, false

@@ -36,16 +36,17 @@ func (b *Backend) Acquire(ctx context.Context, req driver.Request) (driver.Lease
 	}
 	ref := b.owners.open(req.Key, req.Owner)
 	defer ref.close()
-	start, timeout := time.Now(), b.opts.timeoutFor(req.TTL)
+	start, timing := time.Now(), b.opts.scheduleFor(req.TTL)
+	timing.owner = ref.owner
 	for votes, pause := 1, firstSplitPause; ; votes, pause = votes+1, min(2*pause, maxSplitPause) {
-		v := &vote{b: b, req: req, owner: ref.owner, timeout: timeout}
+		v := &vote{b: b, req: req, owner: ref.owner, timing: timing}
 		lease, err := v.run(ctx)
 		if votes > 1 && storeerr.HadNoEffect(err) {
 			// Not wrapped: an earlier vote may have left a ticket.
 			return lease, withContextError(ctx, fmt.Errorf("redislock: voting again: %v", err))
 		}
 		// A caller without a ticket is never woken, so it outwaits a release on a slow node.
-		exhausted := votes >= splitVotes && (req.Enqueue || time.Since(start) > timeout)
+		exhausted := votes >= splitVotes && (req.Enqueue || time.Since(start) > timing.grace)
 		if !errors.Is(err, driver.ErrHeld) || !v.isSplit() || exhausted || task.Sleep(ctx, rand.N(pause)) != nil {
 			return lease, err
 		}

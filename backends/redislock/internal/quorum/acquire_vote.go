@@ -22,13 +22,14 @@ const (
 // node, including those that respond after the decision.
 type vote struct {
 	tally
-	b       *Backend
-	req     driver.Request
-	owner   *owner
-	timeout time.Duration
+	b      *Backend
+	req    driver.Request
+	owner  *owner
+	timing schedule
 	// number keeps a delayed commit or rollback from changing a later vote's grant.
 	number   int64
 	proposal int64
+	took     time.Duration // until a majority responded
 }
 
 func (v *vote) run(ctx context.Context) (driver.Lease, error) {
@@ -41,7 +42,8 @@ func (v *vote) run(ctx context.Context) (driver.Lease, error) {
 		}
 	}
 	v.collectBallots(ctx)
-	if token := v.winningToken(); token != 0 && v.commit(ctx, token) {
+	token := v.winningToken()
+	if token != 0 && v.commit(ctx, token) {
 		lease := driver.Lease{Key: v.req.Key, Owner: v.req.Owner, Token: token, TTL: v.req.TTL}
 		v.owner.recordLease(lease)
 		return lease, nil
@@ -51,7 +53,7 @@ func (v *vote) run(ctx context.Context) (driver.Lease, error) {
 		return driver.Lease{}, v.undecided(ctx)
 	}
 	v.rollBack(ctx)
-	if !v.hasMajority() {
+	if !v.hasMajority() || token != 0 { // a failed commit does not show that the key is held
 		return driver.Lease{}, v.undecided(ctx)
 	}
 	return driver.Lease{}, v.heldError()
@@ -65,20 +67,26 @@ func (v *vote) collectBallots(ctx context.Context) {
 	call := b.ownerCall(acquireScript, v.owner.id,
 		server.Micros(v.req.TTL), server.Channel(opts.Prefix, v.req.Manager), opts.retention(),
 		server.TicketLifetime(v.req, opts.LivenessWindow), v.proposal, v.number, server.Micros(opts.quarantine()))
-	v.round = broadcast(ctx, b, schedule{timeout: v.timeout, owner: v.owner}, func(ctx context.Context, n *node) (ballot, error) {
+	v.round = broadcast(ctx, b, v.timing, func(ctx context.Context, n *node) (ballot, error) {
 		reply, err := n.do(ctx, call)
 		if err != nil {
 			return ballot{}, err
 		}
 		return readBallot(reply, &b.clock)
 	})
+	v.waitWithoutGrace(ctx, func() bool { return v.hasMajority() || len(v.errs) >= v.majority })
+	if v.hasMajority() {
+		v.took = time.Since(v.started)
+	}
 	v.wait(ctx, v.decided)
 }
 
 // followUp calls f for each node that the vote may have changed, once its request there
 // has ended. If the outcome is unknown, the ballot has the status unknown.
 func (v *vote) followUp(ctx context.Context, f func(context.Context, *node, ballot) bool) *round[bool] {
-	s := schedule{timeout: v.timeout, owner: v.owner, cleanup: true}
+	// Nodes that need no request respond at once, so the vote shows how long the others take.
+	s := v.timing
+	s.cleanup, s.grace = true, s.grace+2*v.took
 	return broadcast(ctx, v.b, s, func(ctx context.Context, n *node) (bool, error) {
 		r := v.results[n.index]
 		if r.err != nil {
@@ -104,6 +112,8 @@ func (v *vote) commit(ctx context.Context, token int64) bool {
 		return false
 	})
 	stored := func() bool { return max(v.count(hasToken), r.count(func(ok bool) bool { return ok })) >= v.majority }
+	// Nodes that need no request make a majority at once, so the grace period begins later.
+	r.waitWithoutGrace(ctx, func() bool { return stored() || v.followedUp(r) })
 	r.wait(ctx, stored)
 	return stored()
 }
@@ -127,9 +137,12 @@ func (v *vote) rollBack(ctx context.Context) {
 		misplaced := v.req.Enqueue && b.ticket != 0 && b.ticket != ticket
 		return (b.status != refused || misplaced) && v.rollBackOn(ctx, n, b, ticket)
 	})
-	r.wait(ctx, func() bool {
-		return !slices.ContainsFunc(v.responded, func(i int) bool { return !slices.Contains(r.responded, i) })
-	})
+	r.wait(ctx, func() bool { return v.followedUp(r) })
+}
+
+// followedUp reports whether all nodes that responded to the vote have finished a follow-up.
+func (v *vote) followedUp(r *round[bool]) bool {
+	return !slices.ContainsFunc(v.responded, func(i int) bool { return !slices.Contains(r.responded, i) })
 }
 
 // rollBackRepeat ends an undecided vote of an owner that may still hold the lock. It

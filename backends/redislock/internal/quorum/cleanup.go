@@ -21,9 +21,10 @@ const (
 	maxBacklog = 10_000
 	// cleanupBatch is the number of concurrent cleanups on a node that responds.
 	cleanupBatch = 64
-	// cleanupTimeout limits one retry, and all those of Close. It allows for a node
-	// that is too slow to vote.
-	cleanupTimeout = 2 * time.Second
+	// cleanupTimeout limits one retry. It allows for a node that is too slow to vote.
+	cleanupTimeout = 10 * time.Second
+	// flushTimeout limits all the retries of Close.
+	flushTimeout = 2 * time.Second
 )
 
 // cleanup is a release or a rollback that a node has not confirmed.
@@ -114,7 +115,7 @@ func (b *Backend) drain(ctx context.Context, n *node) {
 
 // flushBacklogs gives each node a last chance when the backend closes.
 func (b *Backend) flushBacklogs() {
-	ctx, cancel := context.WithTimeout(context.Background(), cleanupTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
 	for _, n := range b.nodes {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/go-dlm/dlm/backends/redislock/internal/server"
 	"github.com/go-dlm/dlm/driver"
@@ -14,9 +15,13 @@ import (
 
 // Extend implements [driver.Backend].
 func (b *Backend) Extend(ctx context.Context, batch []driver.Renewal) {
-	timeout, err := b.opts.NodeTimeout, b.ready(ctx)
+	s, err := b.opts.schedule(), b.ready(ctx)
+	if deadline, ok := ctx.Deadline(); ok {
+		s.timeout = time.Until(deadline) + s.grace // even if NodeTimeout is set
+	}
 	for _, r := range batch {
-		timeout, err = min(timeout, b.opts.timeoutFor(r.Lease.TTL)), cmp.Or(err, b.opts.checkTTL(r.Lease.TTL))
+		s.grace = min(s.grace, b.opts.scheduleFor(r.Lease.TTL).grace)
+		err = cmp.Or(err, b.opts.checkTTL(r.Lease.TTL))
 	}
 	if err != nil || len(batch) == 0 {
 		storeerr.FailAll(batch, err)
@@ -27,9 +32,11 @@ func (b *Backend) Extend(ctx context.Context, batch []driver.Renewal) {
 		leases[i], refs[i] = r.Lease, b.owners.open(r.Lease.Key, r.Lease.Owner)
 		renewals[i] = renewal{r.Lease, refs[i].returnedToken() == r.Lease.Token}
 	}
-	r := b.broadcastStatus(ctx, schedule{timeout: timeout}, func(ctx context.Context, n *node) ([]int64, error) {
+	r := b.broadcastStatus(ctx, s, func(ctx context.Context, n *node) ([]int64, error) {
 		return b.renewOn(ctx, n, renewals)
 	}, leases...)
+	// If the first nodes disagree about every lease, no result is kept waiting for a slow one.
+	r.waitWithoutGrace(ctx, r.anyDecided)
 	r.wait(ctx, r.decided)
 	for i := range batch {
 		batch[i].Err, batch[i].Lease.Age = r.outcome(ctx, i), 0
@@ -53,7 +60,7 @@ func (b *Backend) renewOn(ctx context.Context, n *node, renewals []renewal) (sta
 		return n.statuses(ctx, b.renewalCall(false, renewals...), 1)
 	}
 	statuses = slices.Repeat([]int64{server.StatusGone}, len(renewals))
-	if n.setupError() == nil && n.conn.IsSingle(ctx) {
+	if n.setupError() == nil && n.conn.RenewsTogether(ctx) {
 		if statuses, err = n.statuses(ctx, b.renewalCall(false, renewals...), len(renewals)); err != nil {
 			return nil, err
 		}
@@ -95,7 +102,7 @@ func (b *Backend) renewalCall(restore bool, renewals ...renewal) server.Call {
 // It closes refs.
 func (b *Backend) repair(ctx context.Context, r statusRound, refs []ownerRef) {
 	r.waitAll(ctx)
-	ctx, cancel := context.WithDeadline(ctx, r.deadline.Add(b.opts.NodeTimeout))
+	ctx, cancel := context.WithDeadline(ctx, r.deadline.Add(r.deadline.Sub(r.started)))
 	defer cancel()
 	var wg sync.WaitGroup
 	for i, ref := range refs {

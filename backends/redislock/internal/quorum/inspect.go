@@ -10,20 +10,20 @@ import (
 	"github.com/go-dlm/dlm/driver"
 )
 
-// listTimeout limits each round of a listing, which takes longer than one for a lock.
-const listTimeout = 5 * time.Second
+// longRound is the timing of the rounds of a listing or a setup, which take longer than those for a lock.
+var longRound = schedule{timeout: maxRound, grace: 5 * time.Second}
 
 // Inspect implements [driver.Inspector].
 func (b *Backend) Inspect(ctx context.Context, key string) (driver.KeyInfo, error) {
-	return b.inspect(ctx, key, b.opts.NodeTimeout)
+	return b.inspect(ctx, key, b.opts.schedule())
 }
 
 func (b *Backend) inspectForList(ctx context.Context, key string) (driver.KeyInfo, error) {
-	return b.inspect(ctx, key, listTimeout)
+	return b.inspect(ctx, key, longRound)
 }
 
-func (b *Backend) inspect(ctx context.Context, key string, timeout time.Duration) (driver.KeyInfo, error) {
-	views, err := b.readViews(ctx, key, timeout)
+func (b *Backend) inspect(ctx context.Context, key string, s schedule) (driver.KeyInfo, error) {
+	views, err := b.readViews(ctx, key, s)
 	grants, _ := blockingGrants(views, b.majority)
 	info := driver.KeyInfo{Key: key, Holders: grants[:min(1, len(grants))], Waiters: commonWaiters(views)}
 	info.Limit = min(1, len(info.Holders)+len(info.Waiters))
@@ -36,12 +36,12 @@ type view struct {
 	quarantined bool
 }
 
-func (b *Backend) readViews(ctx context.Context, key string, timeout time.Duration) ([]view, error) {
+func (b *Backend) readViews(ctx context.Context, key string, s schedule) ([]view, error) {
 	if err := b.ready(ctx); err != nil {
 		return nil, err
 	}
 	call := server.Call{Script: inspectScript, Keys: b.keys(key), Args: []any{server.Micros(b.opts.quarantine())}}
-	return read(ctx, b, timeout, func(ctx context.Context, n *node) (v view, err error) {
+	return read(ctx, b, s, func(ctx context.Context, n *node) (v view, err error) {
 		reply, err := n.do(ctx, call)
 		if err != nil {
 			return v, err
@@ -54,10 +54,10 @@ func (b *Backend) readViews(ctx context.Context, key string, timeout time.Durati
 
 // read returns the responses of a majority, and of the nodes that follow within
 // NodeTimeout. It cancels the other requests, which change nothing.
-func read[T any](ctx context.Context, b *Backend, timeout time.Duration, request func(context.Context, *node) (T, error)) ([]T, error) {
+func read[T any](ctx context.Context, b *Backend, s schedule, request func(context.Context, *node) (T, error)) ([]T, error) {
 	requestCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	r := broadcast(ctx, b, schedule{timeout: timeout}, func(_ context.Context, n *node) (T, error) { return request(requestCtx, n) })
+	r := broadcast(ctx, b, s, func(_ context.Context, n *node) (T, error) { return request(requestCtx, n) })
 	if r.wait(ctx, r.hasMajority); !r.hasMajority() {
 		return nil, r.undecided(ctx)
 	}
@@ -117,7 +117,7 @@ func (b *Backend) List(ctx context.Context, prefix, after string, limit int) ([]
 }
 
 func (b *Backend) scan(ctx context.Context, prefix string) ([]string, error) {
-	keys, err := read(ctx, b, listTimeout, func(ctx context.Context, n *node) ([]string, error) {
+	keys, err := read(ctx, b, longRound, func(ctx context.Context, n *node) ([]string, error) {
 		if err := n.setupError(); err != nil {
 			return nil, err
 		}

@@ -13,6 +13,8 @@ const minTTL = 100 * time.Millisecond
 type Options struct {
 	Prefix                                          string
 	LivenessWindow, KeepTokens, NodeTimeout, MaxTTL time.Duration
+	// WaitForMajority makes NodeTimeout apply only once a majority has responded.
+	WaitForMajority bool
 }
 
 func (o *Options) checkTTL(ttl time.Duration) error {
@@ -22,9 +24,21 @@ func (o *Options) checkTTL(ttl time.Duration) error {
 	return nil
 }
 
-// timeoutFor limits one round for a lock with this TTL.
-func (o *Options) timeoutFor(ttl time.Duration) time.Duration {
-	return max(min(o.NodeTimeout, ttl/2), time.Millisecond)
+// maxRound limits a round whose caller has no deadline.
+const maxRound = time.Minute
+
+// schedule returns the timing of a round.
+func (o *Options) schedule() schedule {
+	if o.WaitForMajority {
+		return schedule{timeout: maxRound, grace: o.NodeTimeout}
+	}
+	return schedule{timeout: o.NodeTimeout, grace: o.NodeTimeout}
+}
+
+// scheduleFor returns the timing of a vote for a lock with this TTL.
+func (o *Options) scheduleFor(ttl time.Duration) schedule {
+	s, limit := o.schedule(), max(ttl/2, time.Millisecond)
+	return schedule{timeout: min(s.timeout, limit), grace: min(s.grace, limit)}
 }
 
 // quarantine is how long a node does not vote after data loss: until every grant that it

@@ -20,7 +20,7 @@ func (b *Backend) Release(ctx context.Context, lease driver.Lease) error {
 
 // ForceRelease implements [driver.Forcer].
 func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) (removed []driver.HolderInfo, _ error) {
-	views, err := b.readViews(ctx, key, b.opts.NodeTimeout)
+	views, err := b.readViews(ctx, key, b.opts.schedule())
 	grants, leftovers := blockingGrants(views, b.majority)
 	for _, g := range grants {
 		if token != 0 && g.Token != token {
@@ -48,6 +48,7 @@ func (b *Backend) startRelease(ctx context.Context, lease driver.Lease, forced b
 		returnedVote = lastVote
 	}
 	call := b.ownerCall(releaseScript, ref.id, lease.Token, returned, forced, returnedVote, b.opts.retention())
+	call.Release = true
 	ref.markReleased(lease.Token)
 	retryFailed := func(errs []error) {
 		if !slices.ContainsFunc(errs, mayHaveEffect) {
@@ -59,6 +60,7 @@ func (b *Backend) startRelease(ctx context.Context, lease driver.Lease, forced b
 			}
 		}
 	}
-	s := schedule{timeout: b.opts.NodeTimeout, owner: ref.owner, cleanup: true, atEnd: retryFailed}
+	s := b.opts.schedule()
+	s.owner, s.cleanup, s.atEnd = ref.owner, true, retryFailed
 	return b.broadcastStatus(ctx, s, func(ctx context.Context, n *node) ([]int64, error) { return n.statuses(ctx, call, 1) }, lease)
 }

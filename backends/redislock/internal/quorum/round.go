@@ -4,17 +4,25 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 )
 
+const maxExtraGrace = time.Second
+
 // schedule says when the requests of a round run.
+//
+// A round waits for a majority for as long as its caller does, because nothing can replace
+// those responses. The other nodes then get a grace period.
 type schedule struct {
 	// timeout limits the requests and the caller's wait for them.
 	timeout time.Duration
+	// grace is the least grace period. It grows by the time that the majority took, up to maxExtraGrace.
+	grace time.Duration
 	// owner, if set, runs each request after that owner's earlier ones on the same node.
 	owner *owner
-	// cleanup gives the requests a second timeout, so that they are still sent after
+	// cleanup doubles the time for the requests, so that they are still sent after
 	// waiting for a vote that timed out.
 	cleanup bool
 	// atEnd, if set, gets each node's error when all requests have ended.
@@ -26,7 +34,12 @@ type round[T any] struct {
 	// results is indexed by node. An entry may be read once that node's request has ended.
 	results  []result[T]
 	finished chan int
+	started  time.Time
+	schedule schedule
+	// deadline ends the caller's wait. It is brought forward when the grace period begins.
 	deadline time.Time
+	// stopRequests ends the requests after a grace period. Only its first call counts.
+	stopRequests func(grace time.Duration)
 
 	// These describe the results that wait has collected.
 	pending   int
@@ -40,22 +53,23 @@ type result[T any] struct {
 	err   error
 }
 
-// broadcast starts a round. The end of ctx does not stop its requests, because their
+// broadcast starts a round. Its requests outlast ctx by the grace period, because their
 // effects must become known.
-func broadcast[T any](ctx context.Context, b *Backend, s schedule, request func(context.Context, *node) (T, error)) *round[T] {
-	count := len(b.nodes)
-	r := &round[T]{results: make([]result[T], count), finished: make(chan int, count), deadline: time.Now().Add(s.timeout), pending: count}
-	if s.cleanup {
-		s.timeout *= 2
+func broadcast[T any](caller context.Context, b *Backend, s schedule, request func(context.Context, *node) (T, error)) *round[T] {
+	count, now := len(b.nodes), time.Now()
+	r := &round[T]{
+		results: make([]result[T], count), finished: make(chan int, count), pending: count,
+		started: now, schedule: s, deadline: now.Add(s.timeout),
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.timeout)
+	ctx, cancel := r.requestContext(caller)
 	var ended atomic.Int64
 	finish := func(n *node) {
 		defer func() { r.finished <- n.index }()
 		if ended.Add(1) < int64(count) {
 			return
 		}
-		if cancel(); s.atEnd != nil {
+		cancel()
+		if s.atEnd != nil {
 			s.atEnd(r.nodeErrors())
 		}
 	}
@@ -72,9 +86,50 @@ func broadcast[T any](ctx context.Context, b *Backend, s schedule, request func(
 	return r
 }
 
-// wait collects results until decided returns true, all have arrived, the round times
-// out or ctx ends.
+// requestContext returns the context of the requests, and sets stopRequests.
+func (r *round[T]) requestContext(caller context.Context) (context.Context, context.CancelFunc) {
+	factor := time.Duration(1)
+	if r.schedule.cleanup {
+		factor = 2
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(caller), factor*r.schedule.timeout)
+	var timer atomic.Pointer[time.Timer]
+	var once sync.Once
+	r.stopRequests = func(grace time.Duration) {
+		once.Do(func() { timer.Store(time.AfterFunc(factor*grace, cancel)) })
+	}
+	forget := context.AfterFunc(caller, func() { r.stopRequests(r.schedule.grace) })
+	return ctx, func() {
+		forget()
+		once.Do(func() {})
+		if t := timer.Load(); t != nil {
+			t.Stop()
+		}
+		cancel()
+	}
+}
+
+// wait collects results until decided returns true, all have arrived, the round or its
+// grace period is over, or ctx ends.
 func (r *round[T]) wait(ctx context.Context, decided func() bool) {
+	r.waitWithoutGrace(ctx, func() bool { return decided() || r.hasMajority() || 2*len(r.errs) > len(r.results) })
+	if ctx.Err() == nil {
+		r.beginGrace()
+	}
+	r.waitWithoutGrace(ctx, decided)
+}
+
+// beginGrace sets the time that the remaining nodes have, unless they have less already.
+func (r *round[T]) beginGrace() {
+	grace := r.schedule.grace + min(time.Since(r.started), maxExtraGrace)
+	if end := time.Now().Add(grace); end.Before(r.deadline) {
+		r.deadline = end
+	}
+	r.stopRequests(grace)
+}
+
+// waitWithoutGrace is wait, but does not begin the grace period.
+func (r *round[T]) waitWithoutGrace(ctx context.Context, decided func() bool) {
 	timeout := time.NewTimer(time.Until(r.deadline))
 	defer timeout.Stop()
 	for r.pending > 0 && !decided() {

@@ -16,6 +16,7 @@ import (
 )
 
 const (
+	// setupTimeout limits work on a node that no call waits for.
 	setupTimeout = 5 * time.Second
 	// setupPause separates the tests of a minority that has failed.
 	setupPause = time.Second
@@ -98,7 +99,7 @@ func (s nodeState) inUse() bool { return !s.empty }
 
 // setUpNodes tests all nodes and bootstraps a new quorum, or tests only those that have failed.
 func (b *Backend) setUpNodes(ctx context.Context, all bool) {
-	r := broadcast(ctx, b, schedule{timeout: setupTimeout}, func(ctx context.Context, n *node) (state nodeState, err error) {
+	r := broadcast(ctx, b, longRound, func(ctx context.Context, n *node) (state nodeState, err error) {
 		if !all && n.setupError() == nil {
 			return state, nil
 		}
@@ -119,7 +120,7 @@ func (b *Backend) setUpNodes(ctx context.Context, all bool) {
 	case !all, len(r.values) < len(b.nodes):
 	case inUse == 0:
 		// All nodes are empty, so the quorum is new and may vote at once.
-		broadcast(ctx, b, schedule{timeout: setupTimeout}, func(ctx context.Context, n *node) (string, error) {
+		broadcast(ctx, b, longRound, func(ctx context.Context, n *node) (string, error) {
 			return b.bootstrap(ctx, n, r.results[n.index].value.instance)
 		}).waitAll(ctx)
 	case inUse < len(b.nodes):
@@ -196,7 +197,7 @@ func (b *Backend) bootstrap(ctx context.Context, n *node, instance string) (stri
 // empty have lost their data.
 func (b *Backend) awaitBootstrap(ctx context.Context) {
 	for range bootstrapPolls {
-		markers, _ := read(ctx, b, setupTimeout, b.readMarker)
+		markers, _ := read(ctx, b, longRound, b.readMarker)
 		if !slices.Contains(markers, "") || task.Sleep(ctx, bootstrapPause) != nil {
 			return
 		}

@@ -56,6 +56,16 @@ func (r statusRound) decided() bool {
 	return true
 }
 
+// anyDecided also reports true if so many nodes have failed that nothing can be decided.
+func (r statusRound) anyDecided() bool {
+	for i := range r.leases {
+		if r.found(i) || r.lost(i) {
+			return true
+		}
+	}
+	return len(r.errs) >= r.majority
+}
+
 func (r statusRound) outcome(ctx context.Context, i int) error {
 	switch {
 	case r.found(i):

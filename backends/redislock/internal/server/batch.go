@@ -16,9 +16,10 @@ const (
 	maxBatch = 32
 	// parallelBatches lets the client and the server work at the same time.
 	parallelBatches = 3
-	// maxPipelines also counts stalled batches. It leaves connections for renewals
-	// when the server is slow.
-	maxPipelines = 12
+	// maxPipelines limits a lane, stalled batches included. When the server is slow, the
+	// lanes of acquisitions and releases together leave connections for renewals.
+	maxPipelines        = 6
+	maxRenewalPipelines = 12
 	// stackSize is enough for a pipeline. It is the largest that the runtime caches.
 	stackSize = 16 << 10
 )
@@ -49,19 +50,23 @@ type lane struct {
 }
 
 type laneID struct {
-	addr    string
-	renewal bool
+	addr             string
+	renewal, release bool
 }
 
 func (c *Conn) laneFor(r *request) *lane {
-	id := laneID{renewal: r.Renewal}
+	id := laneID{renewal: r.Renewal, release: r.Release}
 	if r.node != nil {
 		id.addr = r.node.Options().Addr
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.lanes[id] == nil {
-		l := &lane{conn: c, pipelines: make(chan struct{}, maxPipelines)}
+		limit := maxPipelines
+		if r.Renewal {
+			limit = maxRenewalPipelines
+		}
+		l := &lane{conn: c, pipelines: make(chan struct{}, limit)}
 		l.queue = flow.NewBatcher(maxBatch, parallelBatches, l.sendBatch)
 		c.lanes[id] = l
 	}

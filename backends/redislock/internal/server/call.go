@@ -29,6 +29,8 @@ type Call struct {
 	MinAcks int
 	// Renewal uses a separate queue, so that it never waits behind acquisitions.
 	Renewal bool
+	// Release uses a third queue, for the same reason.
+	Release bool
 	// FailIfMigrating returns TRYAGAIN instead of retrying.
 	FailIfMigrating bool
 }

@@ -96,7 +96,7 @@ func (c *Conn) cancelUnanswered(ctx context.Context, owners []string) error {
 func (c *Conn) cancel(ctx context.Context, id requestID, retention time.Duration) error {
 	// The record comes first, so that a proxy that ignores hash tags picks the request's server.
 	keys := []string{strings.TrimSuffix(id.key, cancelledSuffix), id.key}
-	_, err := c.Do(ctx, Call{Script: cancelScript, Keys: keys, Args: []any{id.id, int64(retention / time.Second)}})
+	_, err := c.Do(ctx, Call{Script: cancelScript, Keys: keys, Args: []any{id.id, int64(retention / time.Second)}, Release: true})
 	return err
 }
 

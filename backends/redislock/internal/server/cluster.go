@@ -23,10 +23,12 @@ const (
 type target struct {
 	node   *redis.Client
 	asking bool // the node is importing the slot
+	// unknownNode is set after a redirect that only the cluster client can follow.
+	unknownNode bool
 }
 
 // route sends a call to the node that has its key. It follows redirects, because
-// pipelines with WAIT bypass the cluster client.
+// some pipelines bypass the cluster client.
 func (c *Conn) route(ctx context.Context, call *Call) (*Reply, error) {
 	if c.Cluster == nil {
 		return c.roundTrip(ctx, call, target{})
@@ -48,7 +50,7 @@ func (c *Conn) route(ctx context.Context, call *Call) (*Reply, error) {
 		nodes, _ := collectNodes(ctx, c.Cluster.ForEachShard) // on failure, the redirect is the error
 		next := slices.IndexFunc(nodes, func(n *redis.Client) bool { return strings.HasSuffix(text, " "+n.Options().Addr) })
 		if next < 0 {
-			break
+			return c.roundTrip(ctx, call, target{node: node, unknownNode: true})
 		}
 		reply, err = c.roundTrip(ctx, call, target{node: nodes[next], asking: HasCode(err, "ASK ")})
 	}
@@ -86,5 +88,5 @@ func (c *Conn) reloadSlots() {
 
 func suggestsFailover(err error) bool {
 	text, refused := ErrorText(err)
-	return err != nil && !refused || HasCode(err, "CLUSTERDOWN", "LOADING") || strings.Contains(text, "READONLY")
+	return err != nil && !refused || HasCode(err, "CLUSTERDOWN", "LOADING", "MOVED ") || strings.Contains(text, "READONLY")
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"reflect"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -35,6 +36,9 @@ type Conn struct {
 	Cluster *redis.ClusterClient
 
 	client     redis.UniversalClient
+	wrapped    bool        // client is neither Single nor Cluster
+	slow       atomic.Bool // the last request took about the read timeout, or longer
+	silent     atomic.Bool // the last new connection that tested the server got no prompt response
 	unanswered unansweredSet
 	topology   topology
 	mu         sync.Mutex
@@ -61,6 +65,7 @@ func New(client redis.UniversalClient, cfg Config) *Conn {
 	c.topology.surveyor.Client, c.topology.surveyor.Prefix = client, cfg.Prefix
 	c.Single, _ = redisclient.Underlying(client).(*redis.Client)
 	c.Cluster, _ = redisclient.Underlying(client).(*redis.ClusterClient)
+	c.wrapped = reflect.TypeOf(client) != reflect.TypeOf(redisclient.Underlying(client))
 	return c
 }
 
@@ -95,6 +100,9 @@ func (c *Conn) UsesMainPool() bool {
 
 // starved reports whether a call may have failed for lack of a connection.
 func (c *Conn) starved(err error) bool {
+	if c.silent.Load() {
+		return false // a slow server fills the pools too
+	}
 	if !errors.Is(err, ErrNoResponse) {
 		return isPoolError(err)
 	}
@@ -114,9 +122,16 @@ func (command) NoRetry() bool { return true }
 // Command sends one command outside any batch. Its error may still need [Classify].
 func (c *Conn) Command(ctx context.Context, args ...any) (any, error) {
 	defer c.watchStall()()
+	client := c.client
+	if c.Single != nil {
+		if patient := c.patientClient(ctx, nil, false); patient != nil {
+			client = patient
+		}
+	}
 	return await(ctx, func() (any, error) {
+		defer c.observeDuration(time.Now())
 		cmd := command{redis.NewCmd(ctx, args...)}
-		err := c.client.Process(ctx, cmd)
+		err := client.Process(ctx, cmd)
 		return cmd.Val(), c.explainClosed(ctx, err)
 	})
 }

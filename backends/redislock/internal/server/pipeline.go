@@ -51,10 +51,7 @@ func batchContext(batch []*request) (context.Context, context.CancelFunc) {
 func (c *Conn) runPipeline(ctx context.Context, batch []*request, withSource bool) {
 	replicas := c.replicasFor(batch)
 	ack := replicas > 0
-	pipe := c.client.Pipeline()
-	if ack && c.Cluster != nil {
-		pipe = batch[0].node.Pipeline() // WAIT covers only the writes of its own connection
-	}
+	pipe, direct := c.pipelineFor(ctx, batch, ack)
 	add := func(args ...any) command {
 		cmd := command{redis.NewCmd(ctx, args...)}
 		_ = pipe.Process(ctx, cmd) // only queues the command
@@ -68,7 +65,7 @@ func (c *Conn) runPipeline(ctx context.Context, batch []*request, withSource boo
 	}
 	commands, readBacks := make([]command, len(batch)), make([][]command, len(batch))
 	for i, r := range batch {
-		if ack && r.asking {
+		if direct && r.asking {
 			add("asking")
 		}
 		commands[i] = add(r.commandArgs(withSource)...)
@@ -85,7 +82,9 @@ func (c *Conn) runPipeline(ctx context.Context, batch []*request, withSource boo
 	if watchTerm {
 		after = add("info", "stats")
 	}
+	start := time.Now()
 	err := execute(ctx, pipe)
+	c.observeDuration(start)
 	var unacked *Error
 	if ack {
 		unacked = c.waitError(wait, replicas)
@@ -102,6 +101,20 @@ func (c *Conn) runPipeline(ctx context.Context, batch []*request, withSource boo
 		r.err = cmp.Or(cmdErr, r.appendReadBacks(readBacks[i]))
 		r.reply.Unacked = unacked
 	}
+}
+
+// pipelineFor returns an empty pipeline for a batch. A direct one bypasses the cluster client.
+func (c *Conn) pipelineFor(ctx context.Context, batch []*request, ack bool) (_ redis.Pipeliner, direct bool) {
+	node := batch[0].node
+	if ack && node != nil || !slices.ContainsFunc(batch, func(r *request) bool { return r.unknownNode }) {
+		if patient := c.patientClient(ctx, node, batch[0].Renewal); patient != nil {
+			return patient.Pipeline(), true
+		}
+	}
+	if ack && node != nil {
+		return node.Pipeline(), true // WAIT covers only the writes of its own connection
+	}
+	return c.client.Pipeline(), false
 }
 
 // replicasFor returns how many replicas must acknowledge the batch.

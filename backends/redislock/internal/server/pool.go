@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"io"
 	"maps"
 	"sync"
 	"time"
@@ -12,13 +13,16 @@ import (
 // A pooled connection can become useless without being closed: a firewall drops its
 // state, or its server becomes a replica. go-redis notices one such connection per
 // failed request, which can take longer than a lock's TTL. This file removes them all
-// at once. It works on the application's pools, because only they have its hooks.
+// at once. It works on the application's pools, because only they have its hooks. It
+// first tests the server on a new connection, so that a slow one keeps its connections.
 
 const (
 	// stallDelay is how long a request may go unanswered before the pools are tested.
 	stallDelay = 500 * time.Millisecond
-	// idlePingTimeout is how long an idle connection has to respond before it is closed.
+	// idlePingTimeout is how much slower than a new connection an idle one may be.
 	idlePingTimeout = time.Second
+	// newPingTimeout is how long a new connection has to respond.
+	newPingTimeout = 4 * time.Second
 	// redialPause separates the rounds of redialSentinel.
 	redialPause = 100 * time.Millisecond
 )
@@ -70,22 +74,29 @@ func (c *Conn) testPools(node *redis.Client) {
 		return
 	}
 	// The pause limits the pings that impatient callers cause.
-	defer time.AfterFunc(idlePingTimeout+stallDelay, func() { c.testing.Delete(addr) })
+	defer func() { time.AfterFunc(idlePingTimeout, func() { c.testing.Delete(addr) }) }()
 	if c.UsesSentinel() {
-		go redialSentinel(client.Options())
+		redialSentinel(client.Options())
 	}
 	stats := client.PoolStats()
 	if stats.TotalConns == 0 && (stats.PipelineStats == nil || stats.PipelineStats.TotalConns == 0) {
 		return
 	}
-	client = client.WithTimeout(idlePingTimeout) // shares the pools
-	if pingIdle(client); pingOnce(client, true) != nil {
+	start := time.Now()
+	c.silent.Store(true)
+	if pingNew(client.Options()) != nil {
 		return
 	}
-	// The server responds, so the stalled pipelines must not count against new ones.
+	took := time.Since(start)
+	c.silent.Store(took > stallDelay)
+	pingIdle(client.WithTimeout(idlePingTimeout + 2*took)) // shares the pools
+	if took > stallDelay {
+		return
+	}
+	// The server responds promptly, so the stalled pipelines must not count against new ones.
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	maps.DeleteFunc(c.lanes, func(id laneID, _ *lane) bool { return id.addr == addr })
+	maps.DeleteFunc(c.lanes, func(id laneID, l *lane) bool { return id.addr == addr && len(l.pipelines) == cap(l.pipelines) })
 }
 
 // leaveReplica closes the idle connections, because the address may lead to a primary by now.
@@ -102,36 +113,51 @@ func (c *Conn) leaveReplica(ctx context.Context) {
 	})
 }
 
+// pingNew pings on a connection outside the pools. It sends no credentials, because a
+// refusal is a response too.
+func pingNew(o *redis.Options) (err error) {
+	defer Package.Recover(&err)
+	ctx, cancel := context.WithTimeout(context.Background(), newPingTimeout)
+	defer cancel()
+	conn, err := o.Dialer(ctx, o.Network, o.Addr)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	if _, err := io.WriteString(conn, rawPing); err != nil {
+		return err
+	}
+	_, err = conn.Read(make([]byte, 256))
+	return err
+}
+
 // pingIdle sends as many concurrent pings as there are idle connections.
 func pingIdle(client *redis.Client) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	stats := client.PoolStats()
 	for range stats.IdleConns {
-		wg.Go(func() { _ = pingOnce(client, false) })
+		wg.Go(func() { pingOnce(client, false) })
 	}
 	if stats.PipelineStats != nil {
 		for range stats.PipelineStats.IdleConns {
-			wg.Go(func() { _ = pingOnce(client, true) })
+			wg.Go(func() { pingOnce(client, true) })
 		}
 	}
 }
 
-// pingOnce uses the pipeline pool or the main one. An error reply counts as a response.
-func pingOnce(client *redis.Client, pipelined bool) (err error) {
-	defer Package.Recover(&err)
-	ctx, cancel := context.WithTimeout(context.Background(), idlePingTimeout)
+// pingOnce uses the pipeline pool or the main one. go-redis closes the connection if it fails.
+func pingOnce(client *redis.Client, pipelined bool) {
+	defer Package.Recover(new(error))
+	ctx, cancel := context.WithTimeout(context.Background(), max(client.Options().ReadTimeout, idlePingTimeout))
 	defer cancel()
 	ping := command{redis.NewCmd(ctx, "ping")}
 	if pipelined {
-		_, err = client.Pipelined(ctx, func(pipe redis.Pipeliner) error { return pipe.Process(ctx, ping) })
+		_, _ = client.Pipelined(ctx, func(pipe redis.Pipeliner) error { return pipe.Process(ctx, ping) })
 	} else {
-		err = client.Process(ctx, ping)
+		_ = client.Process(ctx, ping)
 	}
-	if _, replied := ErrorText(err); replied {
-		return nil
-	}
-	return err
 }
 
 // redialSentinel gets the client past its dead connections to a Sentinel. Their pool is

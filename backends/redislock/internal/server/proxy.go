@@ -11,7 +11,10 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-const proxyTestTimeout = time.Second
+const (
+	proxyTestTimeout = time.Second
+	rawPing          = "*1\r\n$4\r\nPING\r\n"
+)
 
 var errClosingProxy = errors.New("the address is a proxy, such as twemproxy (nutcracker), that closes the connection on HELLO " +
 	"and other commands that it does not support; connect to the Redis server directly")
@@ -45,7 +48,7 @@ func closesOnHello(ctx context.Context, o *redis.Options) bool {
 		line, err := replies.ReadSlice('\n')
 		return string(line), err
 	}
-	if reply, _ := send("*1\r\n$4\r\nPING\r\n"); !startsWith(reply, "+PONG", "-NOAUTH") {
+	if reply, _ := send(rawPing); !startsWith(reply, "+PONG", "-NOAUTH") {
 		return false
 	}
 	_, err = send("*2\r\n$5\r\nHELLO\r\n$1\r\n2\r\n")

@@ -49,11 +49,30 @@ func (c *Conn) Survey(ctx context.Context) (redisclient.Topology, error) {
 
 // IsSingle reports whether locks in different cluster slots may share a script.
 func (c *Conn) IsSingle(ctx context.Context) bool {
-	if since := c.topology.distrusted.Load(); c.Cluster != nil || since != nil && time.Since(*since) < distrustPeriod {
+	if c.mayBeSharded() {
 		return false
 	}
 	t, err := c.Topology(ctx)
 	return err == nil && t.Layout == redisclient.Single
+}
+
+// RenewsTogether is [Conn.IsSingle] for renewals, which look again for every lock that
+// they miss. They do not wait to repeat a survey, and a server that is too slow for one
+// does not get a script for each lock.
+func (c *Conn) RenewsTogether(ctx context.Context) bool {
+	if c.mayBeSharded() {
+		return false
+	}
+	if t, ok := c.topology.surveyor.Last(); ok {
+		return t.Layout == redisclient.Single
+	}
+	t, err := c.Survey(ctx)
+	return IsTimeout(err) || err == nil && t.Layout == redisclient.Single
+}
+
+func (c *Conn) mayBeSharded() bool {
+	since := c.topology.distrusted.Load()
+	return c.Cluster != nil || since != nil && time.Since(*since) < distrustPeriod
 }
 
 // CheckWait returns an error if WAIT is needed and could reach another server than the

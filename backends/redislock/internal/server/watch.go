@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	subscribeTimeout = 5 * time.Second
-	// pingInterval is how long a subscription may be idle before a ping, and how long
-	// the ping may take.
+	// responseTimeout is how long subscribing or a ping may take.
+	responseTimeout = 5 * time.Second
+	// pingInterval is how long a subscription may be idle before a ping.
 	pingInterval = 3 * time.Second
 )
 
@@ -52,7 +52,7 @@ func (c *Conn) receive(ctx context.Context, sub *redis.PubSub, manager string, h
 	if err := sub.Subscribe(ctx, Channel(c.Prefix, manager)); err != nil {
 		return err
 	}
-	message, err := sub.ReceiveTimeout(ctx, subscribeTimeout)
+	message, err := sub.ReceiveTimeout(ctx, responseTimeout)
 	for ; err == nil; message, err = receiveOrPing(ctx, sub) {
 		switch m := message.(type) {
 		case *redis.Subscription:
@@ -75,7 +75,7 @@ func receiveOrPing(ctx context.Context, sub *redis.PubSub) (any, error) {
 	if err := sub.Ping(ctx); err != nil {
 		return nil, err
 	}
-	return sub.ReceiveTimeout(ctx, pingInterval)
+	return sub.ReceiveTimeout(ctx, responseTimeout)
 }
 
 // parseEvent parses a notification. No space separates its last two fields:

@@ -1,0 +1,148 @@
+package server
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+	"github.com/redis/go-redis/v9/maintnotifications"
+)
+
+const readTimeout = 2 * time.Second
+
+// slowServer responds to each command after a delay, and never to a script with the key "hangs".
+type slowServer struct {
+	delay  atomic.Int64
+	logins atomic.Int32
+	closed context.Context
+}
+
+func (s *slowServer) serve(conn net.Conn) {
+	defer conn.Close()
+	for r := bufio.NewReader(conn); ; {
+		var n int
+		if _, err := fmt.Fscanf(r, "*%d\r\n", &n); err != nil {
+			return
+		}
+		command := ""
+		for range 2 * n {
+			line, _ := r.ReadString('\n') // the next command reports a failure
+			command += line
+		}
+		reply, delay := "+OK\r\n", time.After(time.Duration(s.delay.Load()))
+		switch {
+		case strings.Contains(command, "hello"):
+			s.logins.Add(1)
+			reply, delay = "-ERR unknown command\r\n", time.After(0)
+		case strings.Contains(command, "hangs"):
+			delay = nil
+		}
+		select {
+		case <-delay:
+			_, _ = io.WriteString(conn, reply)
+		case <-s.closed.Done():
+			return
+		}
+	}
+}
+
+func withSlowServer(t *testing.T, test func(*testing.T, *slowServer, *Conn)) {
+	synctest.Test(t, func(t *testing.T) {
+		closed, closeServer := context.WithCancel(t.Context())
+		s := &slowServer{closed: closed}
+		client := redis.NewClient(&redis.Options{
+			Addr: "slow", Protocol: 2, DisableIdentity: true, ReadTimeout: readTimeout, PoolSize: 8,
+			MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled},
+			Dialer: func(context.Context, string, string) (net.Conn, error) {
+				ours, theirs := net.Pipe()
+				go s.serve(theirs)
+				return ours, nil
+			},
+		})
+		defer time.Sleep(time.Minute) // for the tests of the pools
+		defer client.Close()
+		defer closeServer()
+		test(t, s, New(client, Config{QuorumNode: true}))
+	})
+}
+
+func send(t *testing.T, c *Conn, timeout time.Duration, call Call) error {
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
+	defer cancel()
+	call.Script = probeScript
+	call.Keys = append(call.Keys, "k")
+	_, err := c.Do(ctx, call)
+	return err
+}
+
+func TestRenewalOutlastsTheReadTimeout(t *testing.T) {
+	withSlowServer(t, func(t *testing.T, s *slowServer, c *Conn) {
+		s.delay.Store(int64(5 * readTimeout))
+		if err := send(t, c, time.Minute, Call{Renewal: true}); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+func TestRetryOutlastsTheReadTimeout(t *testing.T) {
+	withSlowServer(t, func(t *testing.T, s *slowServer, c *Conn) {
+		s.delay.Store(int64(2 * readTimeout))
+		first, second := send(t, c, time.Minute, Call{}), send(t, c, time.Minute, Call{})
+		if !IsTimeout(first) || second != nil {
+			t.Errorf("%v and then %v, want a timeout and a success", first, second)
+		}
+	})
+}
+
+func TestSlowServerKeepsItsConnections(t *testing.T) {
+	withSlowServer(t, func(t *testing.T, s *slowServer, c *Conn) {
+		if _, err := c.Command(t.Context(), "ping"); err != nil {
+			t.Fatal(err)
+		}
+		s.delay.Store(int64(3 * time.Second))
+		if err := send(t, c, time.Minute, Call{Renewal: true}); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Minute)
+		if stats := c.Single.PoolStats(); stats.TotalConns != 1 || s.logins.Load() != 2 {
+			t.Errorf("the main pool has %d connections, after %d logins", stats.TotalConns, s.logins.Load())
+		}
+	})
+}
+
+func TestRenewalsAndReleasesPassStuckAcquisitions(t *testing.T) {
+	withSlowServer(t, func(t *testing.T, _ *slowServer, c *Conn) {
+		for range maxPipelines {
+			go func() { _ = send(t, c, time.Minute, Call{Keys: []string{"hangs"}}) }()
+			time.Sleep(readTimeout / 8)
+		}
+		for _, call := range []Call{{Renewal: true}, {Release: true}} {
+			if err := send(t, c, time.Millisecond, call); err != nil {
+				t.Errorf("%+v: %v", call, err)
+			}
+		}
+	})
+}
+
+func TestSlowServerIsNotBlamedOnThePool(t *testing.T) {
+	withSlowServer(t, func(t *testing.T, s *slowServer, c *Conn) {
+		if err := send(t, c, time.Second, Call{}); err != nil {
+			t.Fatal(err)
+		}
+		s.delay.Store(int64(time.Hour))
+		for range c.Single.Options().PoolSize {
+			go func() { _, _ = c.Command(t.Context(), "ping") }()
+		}
+		if err := send(t, c, time.Second, Call{Renewal: true}); err == nil || strings.Contains(err.Error(), FixPool) {
+			t.Errorf("%v, want an error without advice on the pool", err)
+		}
+	})
+}

@@ -1,0 +1,46 @@
+package server
+
+import (
+	"context"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+)
+
+// When the client's read timeout passes, go-redis closes the connection. That discards a
+// response that may still come, and the retry needs a new connection to a server that is
+// already slow. So a renewal waits for as long as its context allows. Other requests do
+// so once the read timeout has proved too short, until a response is within it again.
+
+// maxReadTimeout bounds how long a dead connection keeps its place in the pool.
+const maxReadTimeout = time.Minute
+
+// patientClient returns a client for a node that waits until the deadline of ctx. It
+// returns nil if the application's client must be used. The node is nil outside a cluster.
+func (c *Conn) patientClient(ctx context.Context, node *redis.Client, renewal bool) *redis.Client {
+	deadline, ok := ctx.Deadline()
+	// A wrapper must not be bypassed, and the main pool may have no second connection for a retry.
+	if !ok || !renewal && !c.slow.Load() || c.wrapped || c.UsesMainPool() {
+		return nil
+	}
+	if node == nil {
+		node = c.Single
+	}
+	timeout := min(time.Until(deadline), maxReadTimeout)
+	if own := node.Options().ReadTimeout; own <= 0 || own >= timeout {
+		return nil
+	}
+	return node.WithTimeout(timeout) // shares the pools and hooks
+}
+
+// observeDuration records whether a request that began at start needed more than the read timeout.
+func (c *Conn) observeDuration(start time.Time) {
+	var timeout time.Duration
+	switch {
+	case c.Single != nil:
+		timeout = c.Single.Options().ReadTimeout
+	case c.Cluster != nil:
+		timeout = c.Cluster.Options().ReadTimeout
+	}
+	c.slow.Store(time.Since(start) > timeout*9/10) // go-redis reads a coarse clock
+}
