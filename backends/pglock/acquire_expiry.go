@@ -50,9 +50,9 @@ func (c *serverClock) refresh(ctx context.Context, query pgsql.Querier) error {
 }
 
 // expiry returns the expiry time of a request sent now. It needs a sample.
-func (c *serverClock) expiry() string {
+func (c *serverClock) expiry(life time.Duration) string {
 	s := c.sample.Load()
-	return pgsql.Int(s.micros + (time.Since(s.received) + abandonTimeout).Microseconds())
+	return pgsql.Int(s.micros + (time.Since(s.received) + life).Microseconds())
 }
 
 // checkSkipped fails if a request expired. A clock jump has the same

@@ -13,20 +13,22 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/driver/flow"
 	"github.com/go-dlm/dlm/internal/backend/batch"
+	"github.com/go-dlm/dlm/internal/backend/latency"
+	"github.com/go-dlm/dlm/internal/backend/sharedread"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
 // backend is table mode over either kind of pool.
 type backend struct {
-	opts  Options
-	st    statements
-	tasks *task.Group
-	conns connSource
-	clock serverClock
+	opts    Options
+	st      statements
+	tasks   *task.Group
+	conns   connSource
+	clock   serverClock
+	latency latency.Estimate
 
-	verifying chan struct{} // a mutex for the first call
-	verified  atomic.Bool
+	setup *task.Setup // runs verify
 	// prepare is set if the connections reach the server without a pooler.
 	prepare atomic.Bool
 	// explicitTx is set if the default isolation level is not READ COMMITTED.
@@ -137,8 +139,10 @@ func NewLockManager(pool *pgxpool.Pool, cfg *dlm.LockConfig, opts *Options) (*dl
 
 func newBackend(o Options, pool connPool) *backend {
 	b := &backend{opts: o, st: o.statements(), tasks: task.NewGroup()}
-	b.conns = connSource{opts: &b.opts, tasks: b.tasks, pool: pool, toRenewal: make(chan conn), released: make(chan struct{}, 1)}
-	b.verifying = make(chan struct{}, 1)
+	b.conns = connSource{opts: &b.opts, tasks: b.tasks, pool: pool, released: make(chan struct{}, 1)}
+	b.conns.toRenewal, b.conns.toRelease = make(chan conn), make(chan conn)
+	b.conns.probes = sharedread.New(b.tasks, b.conns.probeServer)
+	b.setup = task.NewSetup(b.tasks, b.verify)
 	b.turns = flow.NewTurns(1)
 	b.initBatches()
 	return b
@@ -173,21 +177,15 @@ func (b *backend) Close() error {
 // enter begins a call. It verifies the server and the schema until that succeeds once.
 func (b *backend) enter(ctx context.Context) error {
 	b.scheduleSweep()
-	if err := pgsql.Admit(ctx, b.tasks); err != nil || b.verified.Load() {
+	if err := pgsql.Admit(ctx, b.tasks); err != nil {
 		return err
 	}
-	select {
-	case b.verifying <- struct{}{}:
-		defer func() { <-b.verifying }()
-	case <-ctx.Done():
-		return pgsql.NotSent("the check of the server", ctx.Err())
-	}
-	if b.verified.Load() {
-		return nil
-	}
-	err := b.verify(ctx)
-	b.verified.Store(err == nil)
-	return storeerr.NotApplied(err)
+	return storeerr.NotApplied(b.setup.Wait(ctx, setupTimedOut))
+}
+
+// setupTimedOut is the error of a call whose context ended during verify.
+func setupTimedOut(ctx context.Context) error {
+	return pgsql.NotSent("a connection and the check of the server", ctx.Err())
 }
 
 func (b *backend) verify(ctx context.Context) error {

@@ -14,8 +14,9 @@ import (
 const (
 	maxBatchCalls      = 64
 	maxBatchesInFlight = 3
-	// batchConnectTimeout keeps one slow connection attempt from delaying a whole batch.
-	batchConnectTimeout = 50 * time.Millisecond
+	// batchConnectWait keeps one slow connection attempt from delaying a whole batch. The
+	// batch then also waits for a second connection.
+	batchConnectWait = 50 * time.Millisecond
 )
 
 // initBatches sets up batching for uncontended exclusive locks. A zero result means that
@@ -26,7 +27,7 @@ func (b *backend) initBatches() {
 		One: b.acquireOne,
 		Many: func(ctx context.Context, calls []acquireCall) ([]int64, error) {
 			req := request{b.st.acquireMany, pgsql.Lists(calls, b.acquireArgs), calls}
-			return execBatch(ctx, b, req, len(calls), (*pgsql.Scanner).Int)
+			return execBatch(ctx, b, b.conns.get, req, len(calls), (*pgsql.Scanner).Int)
 		},
 	})
 	b.releases = batch.New(batch.Config[driver.Lease, bool]{
@@ -36,16 +37,14 @@ func (b *backend) initBatches() {
 		},
 		Many: func(ctx context.Context, leases []driver.Lease) ([]bool, error) {
 			req := request{sql: b.st.releaseMany, args: pgsql.Lists(leases, leaseArgs)}
-			return execBatch(ctx, b, req, len(leases), func(*pgsql.Scanner) bool { return true })
+			return execBatch(ctx, b, b.conns.getForRelease, req, len(leases), func(*pgsql.Scanner) bool { return true })
 		},
 	})
 }
 
 // execBatch runs a statement for n calls. Each row starts with the place of a call.
-func execBatch[T any](ctx context.Context, b *backend, req request, n int, scan func(*pgsql.Scanner) T) ([]T, error) {
-	connectCtx, cancel := context.WithTimeout(ctx, batchConnectTimeout)
-	defer cancel()
-	c, err := b.conns.get(connectCtx)
+func execBatch[T any](ctx context.Context, b *backend, get getConn, req request, n int, scan func(*pgsql.Scanner) T) ([]T, error) {
+	c, _, err := firstConn(ctx, get, batchConnectWait, get)
 	if err != nil {
 		return nil, batch.ErrSendAlone
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -40,13 +41,15 @@ type callerKey struct{}
 
 func (d *fakePool) backend() *backend {
 	b := newBackend(Options{}, d)
-	b.verified.Store(true)
+	b.setup.Pass()
 	b.clock.sample.Store(&clockSample{received: time.Now()})
 	return b
 }
 
 func (*fakePool) borrowIdle(context.Context) []conn { return nil }
-func (*fakePool) usage() poolUsage                  { return poolUsage{} }
+func (*fakePool) config() *pgconn.Config            { return nil }
+
+func (*fakePool) usage() poolUsage { return poolUsage{} }
 
 func (d *fakePool) borrow(ctx context.Context) (conn, error) {
 	if ctx.Value(callerKey{}) != nil {
@@ -226,17 +229,33 @@ func TestBatch(t *testing.T) {
 			r.want(a, "", true)
 			r.want(b, "", true)
 		}},
-		{"no connection soon", func(r *batchRig) {
+		{"a batch that waits for a connection stays together", func(r *batchRig) {
 			r.busy()
+			a, b := r.call(r.Context(), "a"), r.call(r.Context(), "b")
+			r.begin()
+			time.Sleep(time.Second)
+			r.idle()
+			r.want(a, "a", false)
+			r.want(b, "b", false)
+		}},
+		{"a batch does not wait for one slow connection", func(r *batchRig) {
+			var connects atomic.Int32
+			slow := make(chan struct{})
+			defer close(slow)
+			r.db.hook = func() error {
+				if connects.Add(1) == 1 {
+					<-slow
+				}
+				return nil
+			}
 			a, b := r.call(r.Context(), "a"), r.call(r.Context(), "b")
 			start := time.Now()
 			r.begin()
-			r.want(a, "", true)
-			r.want(b, "", true)
-			if d := time.Since(start); d != batchConnectTimeout {
-				r.Errorf("they went alone after %v", d)
+			r.want(a, "a", false)
+			r.want(b, "b", false)
+			if d := time.Since(start); d != batchConnectWait+statementTime {
+				r.Errorf("they took %v", d)
 			}
-			r.idle()
 		}},
 		{"a hook that panics while a connection is made", func(r *batchRig) {
 			r.db.hook = func() error { panic("broken hook") }

@@ -7,6 +7,7 @@ import (
 	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
+	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
 // Extend implements [driver.Backend].
@@ -29,6 +30,12 @@ func (b *backend) Extend(ctx context.Context, batch []driver.Renewal) {
 func (b *backend) sendRenewals(ctx context.Context, batch []driver.Renewal) ([]pgsql.Row, error) {
 	if err := b.enter(ctx); err != nil {
 		return nil, err
+	}
+	if b.conns.dedicated == nil && b.conns.pool.usage().limit == 1 {
+		// If the only connection is dead, the manager's next attempt needs its place.
+		var cancel context.CancelFunc
+		ctx, cancel = task.HalfOf(ctx)
+		defer cancel()
 	}
 	args := pgsql.Lists(batch, func(r driver.Renewal) []string { return append(leaseArgs(r.Lease), pgsql.Micros(r.Lease.TTL)) })
 	return b.execVia(ctx, b.conns.getForRenewal, request{sql: b.st.extend, args: args})

@@ -30,7 +30,10 @@ func (b *backend) Downgrade(ctx context.Context, lease driver.Lease) error {
 }
 
 func (b *backend) changeGrant(ctx context.Context, sql string, lease driver.Lease) error {
-	return scanStatus(pgsql.One(b.query(ctx, sql, leaseArgs(lease)...)), lease)
+	if err := b.enter(ctx); err != nil {
+		return err
+	}
+	return scanStatus(pgsql.One(b.execVia(ctx, b.conns.getForRelease, request{sql: sql, args: leaseArgs(lease)})), lease)
 }
 
 // scanStatus reads the result of a release, a downgrade or a renewal.

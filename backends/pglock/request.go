@@ -11,8 +11,12 @@ import (
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
-// abandonTimeout is how long a statement may outlive its caller.
-const abandonTimeout = 5 * time.Second
+const (
+	// abandonTimeout is how long a statement may outlive its caller, while responses are fast.
+	abandonTimeout = 5 * time.Second
+	// maxSlowness bounds what slow responses add to that.
+	maxSlowness = 30 * time.Second
+)
 
 // request is a statement with its parameters.
 type request struct {
@@ -42,7 +46,7 @@ func (b *backend) exec(ctx context.Context, req request) ([]pgsql.Row, error) {
 
 // execVia runs a request on a connection from get. If that had broken in the pool, and
 // nothing was sent, it tries one more.
-func (b *backend) execVia(ctx context.Context, get func(context.Context) (conn, error), req request) ([]pgsql.Row, error) {
+func (b *backend) execVia(ctx context.Context, get getConn, req request) ([]pgsql.Row, error) {
 	for retried := false; ; retried = true {
 		c, err := get(ctx)
 		if err != nil {
@@ -67,13 +71,14 @@ func (b *backend) execOn(ctx context.Context, c conn, req request) ([]pgsql.Row,
 		c.release()
 		return nil, err
 	}
+	life := abandonTimeout + b.latency.Patience(0, maxSlowness)
 	detached, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	sent := time.Now()
 	var rows []pgsql.Row
 	go func() {
 		defer cancel()
 		defer finish()
-		rows, err = b.roundTrip(detached, c, req)
+		rows, err = b.roundTrip(detached, c, req, life)
 	}()
 	select {
 	case <-detached.Done():
@@ -88,22 +93,28 @@ func (b *backend) execOn(ctx context.Context, c conn, req request) ([]pgsql.Row,
 		select {
 		case <-detached.Done():
 		case <-b.tasks.Context().Done():
-		case <-time.After(abandonTimeout):
+		case <-time.After(life):
 			finish() // some drivers go on reading from a dead connection
 		}
 	}()
 	return nil, pgsql.NoResponse(ctx)
 }
 
-func (b *backend) roundTrip(ctx context.Context, c conn, req request) (rows []pgsql.Row, err error) {
+func (b *backend) roundTrip(ctx context.Context, c conn, req request, life time.Duration) (rows []pgsql.Row, err error) {
 	defer b.conns.release(c)
 	defer pkg.Recover(&err)
 	if len(req.acquires) > 0 {
-		req.args = append(req.args, b.clock.expiry())
+		req.args = append(req.args, b.clock.expiry(life))
 	}
-	mode := queryMode{prepare: len(req.args) > 0 && b.prepare.Load(), explicitTx: b.explicitTx.Load()}
+	// Preparing takes a round trip on each connection, which a slow server does not repay.
+	slow := life >= abandonTimeout+time.Second
+	mode := queryMode{prepare: len(req.args) > 0 && b.prepare.Load() && !slow, explicitTx: b.explicitTx.Load()}
 	mode.primaryOnly = req.sql == b.st.list // so that a client that only reads also follows the primary
+	sent := time.Now()
 	rows, err = c.query(ctx, mode, req.sql, req.args)
+	if err == nil {
+		b.latency.Observe(time.Since(sent))
+	}
 	if pgsql.State(err) == stateIsolation {
 		b.explicitTx.Store(true)
 		mode.explicitTx = true

@@ -7,12 +7,15 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
+
 	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
+	"github.com/go-dlm/dlm/internal/backend/sharedread"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
 const (
-	// maxDedicatedWait bounds the wait for a dedicated renewal connection.
+	// maxDedicatedWait is how long a renewal waits for a dedicated connection alone.
 	maxDedicatedWait = time.Second
 	// reserveTimeout is how long a connection is reserved for the retry of a renewal.
 	reserveTimeout = time.Second
@@ -45,6 +48,8 @@ type connPool interface {
 	// borrowIdle borrows all idle connections.
 	borrowIdle(ctx context.Context) []conn
 	usage() poolUsage
+	// config returns nil if the driver hides it.
+	config() *pgconn.Config
 }
 
 // poolUsage counts the connections of a pool.
@@ -57,15 +62,16 @@ type connSource struct {
 	pool      connPool // the application's
 	dedicated connPool // only for renewals; may be nil
 	spare     connPool // replaces pool while dead connections fill that; may be nil
-	// toRenewal passes a connection from another request to a renewal that waits.
-	toRenewal chan conn
-	reserving atomic.Bool
-	listener  atomic.Pointer[listenConn]
-	released  chan struct{}             // has room for one signal
-	silentAt  atomic.Pointer[time.Time] // when a ping in pool last timed out
+	// toRenewal and toRelease pass a connection from another request to one that waits.
+	toRenewal, toRelease chan conn
+	probes               *sharedread.Group[time.Duration]
+	reserving            atomic.Bool
+	listener             atomic.Pointer[listenConn]
+	released             chan struct{}             // has room for one signal
+	silentAt             atomic.Pointer[time.Time] // when a ping in pool last timed out
 }
 
-// get returns a connection of the application's pool, after any renewal that waits.
+// get returns a connection of the application's pool, after any renewal or release that waits.
 func (s *connSource) get(ctx context.Context) (conn, error) {
 	for {
 		c, err := s.borrow(ctx)
@@ -74,43 +80,70 @@ func (s *connSource) get(ctx context.Context) (conn, error) {
 		}
 		select {
 		case s.toRenewal <- c:
+			continue
+		default:
+		}
+		select {
+		case s.toRelease <- c:
 		default:
 			return c, nil
 		}
 	}
 }
 
-// getForRenewal returns a dedicated connection. If there is none, for example because
-// the server accepts no more clients, it uses the application's pool.
+// getForRenewal returns a dedicated connection. If none comes soon, for example because
+// the server accepts no more clients, it also tries the application's pool.
 func (s *connSource) getForRenewal(ctx context.Context) (conn, error) {
-	c, dedicatedErr := s.getDedicated(ctx)
-	if dedicatedErr == nil {
-		return c, nil
+	wait := maxDedicatedWait
+	if deadline, ok := ctx.Deadline(); ok {
+		wait = min(wait, time.Until(deadline)/3)
 	}
-	c, err := s.getFirst(ctx)
+	c, dedicatedErr, err := firstConn(ctx, s.getDedicated, wait, s.getShared)
 	if err != nil {
 		return nil, fmt.Errorf("%w (no dedicated renewal connection: %s)", err, reason(dedicatedErr))
 	}
 	return c, nil
 }
 
-// getDedicated leaves most of the context's time for the fallback.
 func (s *connSource) getDedicated(ctx context.Context) (conn, error) {
 	if s.dedicated == nil {
 		return nil, errors.New("renewals share the application's database/sql pool; " + renewalDBHint)
 	}
-	wait := maxDedicatedWait
-	if deadline, ok := ctx.Deadline(); ok {
-		wait = min(wait, time.Until(deadline)/3)
-	}
-	ctx, cancel := context.WithTimeout(ctx, wait)
-	defer cancel()
 	return s.borrowLive(ctx, s.dedicated)
+}
+
+// getShared returns a connection of the application's pool for a renewal.
+func (s *connSource) getShared(ctx context.Context) (conn, error) {
+	c, err := s.getFirst(ctx, s.toRenewal)
+	if errors.Is(err, context.DeadlineExceeded) && s.reserving.CompareAndSwap(false, true) {
+		s.tasks.Go(s.reserve)
+	}
+	return c, err
+}
+
+// getForRelease does not queue behind acquisitions and reads.
+func (s *connSource) getForRelease(ctx context.Context) (conn, error) {
+	var c conn
+	var err error
+	if s.pool.usage().idle > 0 {
+		c, err = s.borrow(ctx)
+	} else {
+		c, err = s.getFirst(ctx, s.toRelease)
+	}
+	if err != nil {
+		return nil, err
+	}
+	select {
+	case s.toRenewal <- c:
+		return s.getForRelease(ctx)
+	default:
+		return c, nil
+	}
 }
 
 // getFirst goes ahead of the backend's other requests, which can be stuck behind a
 // locked row for longer than a lease lasts.
-func (s *connSource) getFirst(ctx context.Context) (c conn, err error) {
+func (s *connSource) getFirst(ctx context.Context, handedOver <-chan conn) (c conn, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	borrowed, failed := make(chan conn), make(chan error, 1)
@@ -124,13 +157,10 @@ func (s *connSource) getFirst(ctx context.Context) (c conn, err error) {
 	}()
 	select {
 	case c = <-borrowed:
-	case c = <-s.toRenewal:
+	case c = <-handedOver:
 	case err = <-failed:
 	case <-ctx.Done():
 		err = pgsql.NotSent("a connection", ctx.Err())
-	}
-	if errors.Is(err, context.DeadlineExceeded) && s.reserving.CompareAndSwap(false, true) {
-		s.tasks.Go(s.reserve)
 	}
 	return c, err
 }

@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/puddle/v2"
 
@@ -56,6 +57,8 @@ func (p pgxPool) usage() poolUsage {
 	s := p.pool.Stat()
 	return poolUsage{open: int(s.TotalConns()), idle: int(s.IdleConns()), limit: int(s.MaxConns())}
 }
+
+func (p pgxPool) config() *pgconn.Config { return &p.pool.Config().ConnConfig.Config }
 
 // sidePool is a private pool with the configuration of the application's. Its first
 // use opens it, and it closes when the backend's tasks are stopped.
@@ -119,6 +122,8 @@ func (p *sidePool) usage() poolUsage {
 	}
 	return poolUsage{}
 }
+
+func (p *sidePool) config() *pgconn.Config { return &p.application.Config().ConnConfig.Config }
 
 // pgxConn is a [conn] without its release.
 type pgxConn struct {

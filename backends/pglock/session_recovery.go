@@ -12,10 +12,12 @@ import (
 )
 
 const (
-	// A connection that does not answer a ping within maxPingWait counts as dead. A call
+	// A connection that does not answer a ping within maxPingWait may be dead. A call
 	// with little time left waits less, down to minPingWait.
 	maxPingWait = time.Second
 	minPingWait = 250 * time.Millisecond
+	// idlePingTimeout limits a ping that no call waits for.
+	idlePingTimeout = 20 * time.Second
 	// deadConnLinger is how long a pgx pool keeps the place of a connection whose ping failed.
 	deadConnLinger = 15 * time.Second
 
@@ -53,7 +55,7 @@ func (s *connSource) borrow(ctx context.Context) (conn, error) {
 
 // borrowOutside returns the listener's connection or an idle one for renewals, or nil.
 func (s *connSource) borrowOutside(ctx context.Context) conn {
-	ctx, cancel := context.WithTimeout(ctx, maxPingWait)
+	ctx, cancel := s.untilDead(ctx, maxPingWait)
 	defer cancel()
 	c, _ := s.listener.Load().borrow(ctx) // the caller has a better error
 	if c == nil && s.dedicated != nil && s.dedicated.usage().idle > 0 {
@@ -79,10 +81,10 @@ func (s *connSource) borrowLive(ctx context.Context, pool connPool) (conn, error
 		if deadline, ok := ctx.Deadline(); ok {
 			wait = min(wait, max(time.Until(deadline)/2, minPingWait))
 		}
-		pingCtx, cancel := context.WithTimeout(ctx, wait)
+		pingCtx, cancel := s.untilDead(ctx, wait)
 		c, err := s.borrowOnce(pingCtx, pool)
 		cancel()
-		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
+		if err == nil || !errors.Is(context.Cause(pingCtx), errDeadConn) {
 			return c, err
 		}
 		if pool == s.pool {
@@ -134,7 +136,7 @@ func (s *connSource) dropUnusable(ctx context.Context, pool connPool) {
 	if ctx.Err() != nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, maxPingWait)
+	ctx, cancel := s.untilDead(ctx, maxPingWait)
 	defer cancel()
 	for _, c := range pool.borrowIdle(ctx) {
 		go func() {
@@ -144,8 +146,10 @@ func (s *connSource) dropUnusable(ctx context.Context, pool connPool) {
 				c.discard() // lib/pq, for one, would wait for a dead connection beyond the timeout
 				return
 			}
-			ctx, cancel := context.WithTimeout(context.Background(), maxPingWait)
+			ctx, cancel := context.WithTimeout(context.Background(), idlePingTimeout)
 			defer cancel()
+			ctx, stop := s.untilDead(ctx, maxPingWait)
+			defer stop()
 			row := pgsql.One(c.query(ctx, queryMode{}, pgsql.PrimaryHint+"SELECT current_setting('transaction_read_only')", nil))
 			if row.Bool() || row.Err != nil {
 				c.discard()

@@ -8,8 +8,10 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
 	"github.com/go-dlm/dlm/driver"
@@ -34,7 +36,10 @@ type sqlPool struct {
 	db         *sql.DB
 	readConfig sync.Once
 	mayPrepare bool
+	native     atomic.Pointer[pgconn.Config] // nil unless the driver is pgx
 }
+
+func (p *sqlPool) config() *pgconn.Config { return p.native.Load() }
 
 func (p *sqlPool) borrow(ctx context.Context) (conn, error) {
 	c, err := p.db.Conn(ctx)
@@ -47,7 +52,11 @@ func (p *sqlPool) borrow(ctx context.Context) (conn, error) {
 	var borrowed conn = sqlConn{c}
 	err = c.Raw(func(raw any) error {
 		if native, ok := raw.(pgxDriverConn); ok {
-			p.readConfig.Do(func() { p.mayPrepare = allowsPrepare(native.Conn().Config()) })
+			p.readConfig.Do(func() {
+				config := native.Conn().Config()
+				p.mayPrepare = allowsPrepare(config)
+				p.native.Store(&config.Config)
+			})
 			borrowed = stdlibConn{sqlConn{c}, native.Conn().PgConn().PID(), p.mayPrepare}
 		}
 		return nil

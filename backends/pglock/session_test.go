@@ -63,7 +63,7 @@ func TestRenewalsComeFirst(t *testing.T) {
 	}{
 		{"a request that stood before it gives its connection away", func(r *connRig) {
 			request := r.begin(r.get, time.Minute)
-			renewal := r.begin(r.getFirst, time.Minute)
+			renewal := r.begin(r.getShared, time.Minute)
 			start := time.Now()
 			r.free()
 			r.stuck(renewal, time.Second)
@@ -74,14 +74,14 @@ func TestRenewalsComeFirst(t *testing.T) {
 			}
 		}},
 		{"one that is repeated finds what has become free meanwhile", func(r *connRig) {
-			if c := <-r.begin(r.getFirst, time.Second); !errors.Is(c.err, driver.ErrNotApplied) || !errors.Is(c.err, context.DeadlineExceeded) {
+			if c := <-r.begin(r.getShared, time.Second); !errors.Is(c.err, driver.ErrNotApplied) || !errors.Is(c.err, context.DeadlineExceeded) {
 				r.Fatal(c.err)
 			}
 			request := r.begin(r.get, time.Minute)
 			r.free()
 			time.Sleep(reserveTimeout / 2)
 			start := time.Now()
-			renewal := <-r.begin(r.getFirst, time.Second)
+			renewal := <-r.begin(r.getShared, time.Second)
 			if renewal.err != nil || renewal.at != start {
 				r.Fatalf("%v after %v", renewal.err, renewal.at.Sub(start))
 			}
@@ -89,7 +89,7 @@ func TestRenewalsComeFirst(t *testing.T) {
 			r.stuck(request, 0)
 		}},
 		{"what is kept for one that does not come is given back", func(r *connRig) {
-			<-r.begin(r.getFirst, time.Second)
+			<-r.begin(r.getShared, time.Second)
 			start := time.Now()
 			request := r.begin(r.get, time.Minute)
 			r.free()
@@ -101,7 +101,7 @@ func TestRenewalsComeFirst(t *testing.T) {
 		}},
 		{"nothing is kept for one that was called off", func(r *connRig) {
 			ctx, cancel := context.WithCancel(r.Context())
-			renewal := r.begin(func(context.Context) (conn, error) { return r.getFirst(ctx) }, time.Minute)
+			renewal := r.begin(func(context.Context) (conn, error) { return r.getShared(ctx) }, time.Minute)
 			cancel()
 			if c := <-renewal; !errors.Is(c.err, context.Canceled) {
 				r.Error(c.err)
@@ -116,7 +116,7 @@ func TestRenewalsComeFirst(t *testing.T) {
 			}
 		}},
 		{"closing gives back what is kept", func(r *connRig) {
-			<-r.begin(r.getFirst, time.Second)
+			<-r.begin(r.getShared, time.Second)
 			request := r.begin(r.get, time.Second/2)
 			r.free()
 			r.tasks.Stop()

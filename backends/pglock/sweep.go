@@ -31,7 +31,7 @@ func (b *backend) scheduleSweep() {
 // schedules another attempt.
 func (b *backend) sweep() {
 	b.sweepScheduled.Store(false)
-	if !b.verified.Load() || !b.sweeping.CompareAndSwap(false, true) {
+	if !b.setup.Passed() || !b.sweeping.CompareAndSwap(false, true) {
 		return
 	}
 	defer b.sweeping.Store(false)

@@ -18,13 +18,15 @@ import (
 )
 
 const (
-	subscribeTimeout = 5 * time.Second
+	// subscribeTimeout covers connecting and several statements.
+	subscribeTimeout = 30 * time.Second
 	// probeTimeout bounds the delivery of a test notification through a pooler.
 	probeTimeout = 2 * time.Second
 	// probeInterval is the pause after a test notification did not arrive.
 	probeInterval = 10 * time.Minute
-	// pingInterval is the idle time before a ping, and the timeout of the ping.
+	// pingInterval is the idle time before a ping, and the least time that the ping gets.
 	pingInterval = 3 * time.Second
+	pingTimeout  = 10 * time.Second
 )
 
 var errNoNotifications = errors.New("notifications do not pass through a pooler in transaction mode; " +
@@ -75,7 +77,7 @@ func (b *Backend) listen(ctx context.Context, channel string, handle func(driver
 			return err
 		}
 		if n == nil {
-			if err := pingPrimary(ctx, c); err != nil {
+			if err := b.pingPrimary(ctx, c); err != nil {
 				return fmt.Errorf("checking the LISTEN connection: %w", err)
 			}
 			if b.owned != nil {
@@ -129,12 +131,17 @@ func nextNotification(ctx context.Context, c *pgx.Conn, timeout time.Duration) (
 
 // pingPrimary fails unless the server responds and is writable. After a switchover,
 // the old primary sends no more notifications.
-func pingPrimary(ctx context.Context, c *pgx.Conn) error {
-	ctx, cancel := context.WithTimeout(ctx, pingInterval)
+func (b *Backend) pingPrimary(ctx context.Context, c *pgx.Conn) error {
+	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
 	defer cancel()
+	ctx, stop := b.conns.untilDead(ctx, pingInterval)
+	defer stop()
 	row := pgsql.One(pgsql.On(c).OnPrimary()(ctx, "SHOW transaction_read_only"))
 	if row.Bool() {
 		return pgsql.ErrReadOnly
+	}
+	if row.Err != nil && errors.Is(context.Cause(ctx), errDeadConn) {
+		return &driver.UnreachableError{Err: errDeadConn}
 	}
 	return row.Err
 }

@@ -55,7 +55,7 @@ func (l *listenConn) borrow(ctx context.Context) (conn, error) {
 		return nil, nil
 	case <-ctx.Done():
 		// After a timeout, the listener is probably waiting for a dead connection.
-		l.available.Store(errors.Is(ctx.Err(), context.Canceled))
+		l.available.Store(errors.Is(context.Cause(ctx), context.Canceled))
 		return nil, ctx.Err()
 	}
 }

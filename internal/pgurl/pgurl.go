@@ -3,9 +3,11 @@ package pgurl
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
 	"net/url"
 	"slices"
 	"strings"
@@ -22,7 +24,10 @@ import (
 )
 
 const (
-	connectTimeout = 3 * time.Second
+	// hostTimeout limits a dial, and the whole login if there is another host to try.
+	hostTimeout = 4 * time.Second
+	// connectTimeout limits the login to a single host, which takes up to five round trips.
+	connectTimeout = 20 * time.Second
 	maxConns       = 8
 )
 
@@ -149,8 +154,26 @@ func parsePoolConfig(text string) (*pgxpool.Config, error) {
 		pool.MaxConns = maxConns
 	}
 	conn := pool.ConnConfig
-	conn.ConnectTimeout = cmp.Or(conn.ConnectTimeout, connectTimeout)
-	return pool, applyClientParams(&conn.Config)
+	hasTimeout := conn.ConnectTimeout != 0
+	if err := applyClientParams(&conn.Config); err != nil || hasTimeout {
+		return pool, err
+	}
+	setDefaultTimeouts(&conn.Config)
+	return pool, nil
+}
+
+// setDefaultTimeouts lets a slow server finish a login, unless another host might be faster.
+func setDefaultTimeouts(c *pgconn.Config) {
+	c.ConnectTimeout = connectTimeout
+	if slices.ContainsFunc(c.Fallbacks, func(f *pgconn.FallbackConfig) bool { return f.Host != c.Host || f.Port != c.Port }) {
+		c.ConnectTimeout = hostTimeout
+	}
+	dial := c.DialFunc
+	c.DialFunc = func(ctx context.Context, network, addr string) (net.Conn, error) {
+		ctx, cancel := context.WithTimeout(ctx, hostTimeout)
+		defer cancel()
+		return dial(ctx, network, addr)
+	}
 }
 
 // withoutConnString removes the input from a pgx error, where passwords are

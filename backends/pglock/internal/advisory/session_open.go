@@ -23,10 +23,21 @@ const (
 	poolerProbeAttempts = 2
 )
 
+// stepTimeout limits each round trip of a session's setup. There are too many for one limit
+// to suit both a slow server and a dead one.
+const stepTimeout = 10 * time.Second
+
+// stepwise returns a querier whose statements have stepTimeout each.
+func stepwise(conn *pgx.Conn) pgsql.Querier {
+	return func(ctx context.Context, text string) ([]pgsql.Row, error) {
+		ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+		defer cancel()
+		return pgsql.On(conn)(ctx, text)
+	}
+}
+
 func (b *Backend) openSession(ctx context.Context, lostID int64) (*session, error) {
-	ctx, cancel := context.WithTimeout(ctx, pgsql.ConnectTimeout)
-	defer cancel()
-	conn, err := pgsql.Dial(ctx, b.cfg.Pool)
+	conn, err := b.cfg.dial(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -35,10 +46,10 @@ func (b *Backend) openSession(ctx context.Context, lostID int64) (*session, erro
 		return nil, err
 	}
 	id := newSessionID()
-	if err := b.cfg.claim(ctx, pgsql.On(conn), pgsql.Int(id)); err != nil {
+	if err := b.cfg.claim(ctx, stepwise(conn), pgsql.Int(id)); err != nil {
 		return nil, err
 	}
-	if err := terminate(ctx, pgsql.On(conn), lostID); err != nil {
+	if err := terminate(ctx, stepwise(conn), lostID); err != nil {
 		return nil, err
 	}
 	hijacked, err := b.cfg.prepare(ctx, conn, pgsql.Int(id))
@@ -49,6 +60,21 @@ func (b *Backend) openSession(ctx context.Context, lostID int64) (*session, erro
 	return b.startSession(id, hijacked), nil
 }
 
+// dial connects, and refuses a proxy that cannot hold advisory locks.
+func (c *Config) dial(ctx context.Context) (*pgx.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, pgsql.ConnectTimeout)
+	defer cancel()
+	conn, err := pgsql.Dial(ctx, c.Pool)
+	if err != nil {
+		return nil, err
+	}
+	if err := c.CheckProxy(ctx, conn); err != nil {
+		pgsql.Close(conn)
+		return nil, err
+	}
+	return conn, nil
+}
+
 func newSessionID() int64 {
 	var random [8]byte
 	_, _ = rand.Read(random[:]) // never fails
@@ -56,19 +82,16 @@ func newSessionID() int64 {
 }
 
 func (c *Config) checkServer(ctx context.Context, conn *pgx.Conn) error {
-	if err := c.CheckProxy(ctx, conn); err != nil {
-		return err
-	}
-	row := pgsql.One(pgsql.On(conn)(ctx, "SELECT pg_backend_pid(), current_setting('transaction_read_only')"))
+	row := pgsql.One(stepwise(conn)(ctx, "SELECT pg_backend_pid(), current_setting('transaction_read_only')"))
 	pid, readOnly := row.Int(), row.Bool()
 	if row.Err != nil || readOnly {
 		return cmp.Or(row.Err, pgsql.ErrReadOnly)
 	}
-	if err := c.Verify(ctx, pgsql.On(conn)); err != nil {
+	if err := c.Verify(ctx, stepwise(conn)); err != nil {
 		return err
 	}
 	if pid != int64(conn.PgConn().PID()) { // a pooler invents the ID that it reports
-		return c.probePooler(ctx, pgsql.On(conn), pid)
+		return c.probePooler(ctx, stepwise(conn), pid)
 	}
 	return nil
 }
@@ -161,14 +184,18 @@ func (c *Config) settingsSQL() string {
 func (c *Config) prepare(ctx context.Context, conn *pgx.Conn, id string) (*pgconn.HijackedConn, error) {
 	statements := c.statements(id)
 	for _, text := range []string{statements[stSweep], c.drawSQL(tokenGap)} {
-		if _, err := pgsql.On(conn)(ctx, text); err != nil {
+		if _, err := stepwise(conn)(ctx, text); err != nil {
 			return nil, err
 		}
 	}
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	defer cancel()
+	pipeline := conn.PgConn().StartPipeline(ctx)
 	for name, text := range statements {
-		if _, err := conn.PgConn().Prepare(ctx, string(name), text, nil); err != nil {
-			return nil, err
-		}
+		pipeline.SendPrepare(string(name), text, nil)
+	}
+	if err := cmp.Or(pipeline.Sync(), pipeline.Close()); err != nil {
+		return nil, err
 	}
 	if err := conn.PgConn().SyncConn(ctx); err != nil {
 		return nil, err

@@ -9,8 +9,9 @@ import (
 )
 
 const (
-	// ConnectTimeout bounds the setup of a connection outside the application's pool.
-	ConnectTimeout = 10 * time.Second
+	// ConnectTimeout bounds the setup of a connection outside the application's pool. With
+	// TLS and a password, that takes five round trips.
+	ConnectTimeout = 20 * time.Second
 	// CloseTimeout bounds a graceful disconnect.
 	CloseTimeout = 100 * time.Millisecond
 )
