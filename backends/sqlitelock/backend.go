@@ -99,7 +99,7 @@ func open(ctx context.Context, path string, opts *Options, clock clock) (*Backen
 func (b *Backend) initialize(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
-	_, err := call(ctx, b, b.writer, func(s *session) (none, error) { return none{}, b.setup(ctx, s) })
+	_, err := call(ctx, b, b.writer.jobs, func(s *session) (none, error) { return none{}, b.setup(ctx, s) })
 	if err == nil {
 		// An empty transaction checks the counter and the identity of the file.
 		_, err = read(ctx, b, func(*tx) none { return none{} })

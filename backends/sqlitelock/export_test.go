@@ -31,7 +31,7 @@ const (
 
 // Exec runs a statement on the backend's own connection for writing.
 func (b *Backend) Exec(ctx context.Context, query string, args ...any) error {
-	_, err := call(ctx, b, b.writer, func(s *session) (none, error) {
+	_, err := call(ctx, b, b.writer.jobs, func(s *session) (none, error) {
 		return none{}, s.run(ctx, func(q *statements) { q.exec(query, args...) })
 	})
 	return err
@@ -39,7 +39,7 @@ func (b *Backend) Exec(ctx context.Context, query string, args ...any) error {
 
 // Number reads one number on the backend's own connection for writing.
 func (b *Backend) Number(ctx context.Context, query string, args ...any) (n int64, err error) {
-	return call(ctx, b, b.writer, func(s *session) (n int64, err error) {
+	return call(ctx, b, b.writer.jobs, func(s *session) (n int64, err error) {
 		err = s.conn.QueryRowContext(ctx, query, args...).Scan(&n)
 		return n, err
 	})
@@ -56,8 +56,8 @@ func (b *Backend) PagesRead(ctx context.Context) (int, error) {
 		})
 		return pages, err
 	}
-	byWriter, err1 := call(ctx, b, b.writer, count)
-	byReader, err2 := call(ctx, b, b.reader, count)
+	byWriter, err1 := call(ctx, b, b.writer.jobs, count)
+	byReader, err2 := call(ctx, b, b.reader.jobs, count)
 	return byWriter + byReader, errors.Join(err1, err2)
 }
 

@@ -15,7 +15,7 @@ func (b *Backend) Extend(ctx context.Context, batch []driver.Renewal) {
 		return
 	}
 	results := slices.Clone(batch) // an abandoned call may outlive this one
-	_, err := write(ctx, b, nil, func(s *lockrules.Step) (none, error) {
+	_, err := writeFirst(ctx, b, nil, func(s *lockrules.Step) (none, error) {
 		for i := range results {
 			results[i].Lease.Age, results[i].Err = 0, s.Extend(results[i].Lease)
 		}

@@ -9,7 +9,7 @@ import (
 
 // Release implements [driver.Backend].
 func (b *Backend) Release(ctx context.Context, lease driver.Lease) error {
-	_, err := write(ctx, b, []string{lease.Key}, func(s *lockrules.Step) (none, error) {
+	_, err := writeFirst(ctx, b, []string{lease.Key}, func(s *lockrules.Step) (none, error) {
 		return none{}, s.Release(lease)
 	})
 	if err == nil {

@@ -15,26 +15,44 @@ const stallTimeout = 100 * time.Millisecond
 // worker is a goroutine that runs calls on its session, one at a time. It lets a
 // caller return while the disk hangs, and keeps the deep stack that SQLite needs.
 type worker struct {
-	jobs    chan func()
+	jobs    lane
+	urgent  lane     // renewals and releases, which go first
 	session *session // nil before the first call and after a failure
 }
 
+// lane is a queue of a worker.
+type lane chan func(*worker)
+
 func (b *Backend) startWorker() *worker {
-	w := &worker{jobs: make(chan func())}
+	w := &worker{jobs: make(lane), urgent: make(lane)}
 	b.tasks.Go(func() {
 		for {
-			select {
-			case job := <-w.jobs:
-				job()
-			case <-b.closed():
+			job := w.next(b.closed())
+			if job == nil {
 				return
 			}
+			job(w)
 			if w.session != nil && w.session.broken {
 				_ = w.disconnect() // the call has reported the failure
 			}
 		}
 	})
 	return w
+}
+
+// next waits for a job. It returns nil when closed is closed.
+func (w *worker) next(closed <-chan struct{}) (job func(*worker)) {
+	select {
+	case job = <-w.urgent:
+		return job
+	default:
+	}
+	select {
+	case job = <-w.urgent:
+	case job = <-w.jobs:
+	case <-closed:
+	}
+	return job
 }
 
 func (w *worker) disconnect() error {
@@ -53,7 +71,7 @@ type result[T any] struct {
 
 // call runs fn on a worker. With an error it returns the zero value. If the disk
 // hangs, fn outlives the call and its outcome is unknown.
-func call[T any](ctx context.Context, b *Backend, w *worker, fn func(*session) (T, error)) (zero T, err error) {
+func call[T any](ctx context.Context, b *Backend, to lane, fn func(*session) (T, error)) (zero T, err error) {
 	if b.tasks.Stopped() {
 		return zero, driver.ErrClosed
 	}
@@ -62,7 +80,7 @@ func call[T any](ctx context.Context, b *Backend, w *worker, fn func(*session) (
 	}
 	done := make(chan result[T], 1)
 	select {
-	case w.jobs <- func() { done <- runJob(ctx, b, w, fn) }:
+	case to <- func(w *worker) { done <- runJob(ctx, b, w, fn) }:
 	case <-ctx.Done():
 		if b.lockedOut.Load() > 0 {
 			return zero, notApplied(fmt.Errorf("%w: %s", ctx.Err(), lockedByOther))

@@ -32,7 +32,16 @@ type stepFunc[T any] func(*lockrules.Step) (T, error)
 // write applies a step in an exclusive transaction. keys must list the keys whose
 // records it reads. An error of the step is a response, so it commits too.
 func write[T any](ctx context.Context, b *Backend, keys []string, apply stepFunc[T]) (T, error) {
-	r, err := call(ctx, b, b.writer, func(s *session) (r result[T], err error) {
+	return writeVia(ctx, b, b.writer.jobs, keys, apply)
+}
+
+// writeFirst is write for a renewal or a release, which goes ahead of the calls that wait.
+func writeFirst[T any](ctx context.Context, b *Backend, keys []string, apply stepFunc[T]) (T, error) {
+	return writeVia(ctx, b, b.writer.urgent, keys, apply)
+}
+
+func writeVia[T any](ctx context.Context, b *Backend, to lane, keys []string, apply stepFunc[T]) (T, error) {
+	r, err := call(ctx, b, to, func(s *session) (r result[T], err error) {
 		body := func(t *tx) {
 			step := &lockrules.Step{Table: t, Now: t.now, Quota: lockrules.Unlimited{}, Notify: t.notify}
 			freed := t.expire(keys)
@@ -56,7 +65,7 @@ func write[T any](ctx context.Context, b *Backend, keys []string, apply stepFunc
 
 // read runs a query on a snapshot.
 func read[T any](ctx context.Context, b *Backend, query func(*tx) T) (T, error) {
-	return call(ctx, b, b.reader, func(s *session) (value T, err error) {
+	return call(ctx, b, b.reader.jobs, func(s *session) (value T, err error) {
 		err = b.transact(ctx, s, "BEGIN", func(t *tx) { value = query(t) })
 		return value, err
 	})

@@ -67,7 +67,7 @@ type handOvers struct {
 // poll reads the hand-overs since the counter had the value after. Tokens rise in
 // commit order, so consecutive polls neither miss nor repeat one.
 func (b *Backend) poll(ctx context.Context, manager string, after int64) (handOvers, error) {
-	return call(ctx, b, b.poller, func(s *session) (found handOvers, err error) {
+	return call(ctx, b, b.poller.jobs, func(s *session) (found handOvers, err error) {
 		err = b.run(ctx, s, func(q *statements) {
 			found = handOvers{}
 			q.row("SELECT counter FROM meta", nil, &found.counter)
