@@ -13,7 +13,13 @@
 // states_test.go. To add a call, add it to calls_test.go. A row or cell that does
 // not apply gives the reason. faults_test.go has the faults that stores share.
 //
+// In the slow rows the store still works, so nothing may fail. They use the default
+// timeouts and a TTL of 30s. A holder keeps its lock, a waiter gets a released lock, and
+// a free key is granted. slow_states_test.go has their states, and slow_stores_test.go
+// their stores.
+//
 // To run one row or cell:
 //
 //	scripts/go-test.sh -v -run 'TestFaultTable/^redis$/frozen/Release' ./tests/faulttable
+//	scripts/go-test.sh -v -run 'TestFaultTable/slow/^redis$/delayed' ./tests/faulttable
 package faulttable

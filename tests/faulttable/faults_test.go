@@ -3,6 +3,7 @@ package faulttable
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"testing"
@@ -30,11 +31,17 @@ func divert(p *servers.Proxy, addr string) func() {
 // startErrorServer starts a server that responds to every HTTP/1.1 and cleartext
 // HTTP/2 request with a status and a page of its own, as a reverse proxy does.
 func startErrorServer(t *testing.T, status int) (addr string) {
+	return startErrorServerWith(t, status, nil)
+}
+
+// startErrorServerWith adds headers to the responses.
+func startErrorServerWith(t *testing.T, status int, header http.Header) (addr string) {
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "text/html")
 		if status/100 == 3 {
 			w.Header().Set("Location", "/login")
 		}
+		maps.Copy(w.Header(), header)
 		w.WriteHeader(status)
 		fmt.Fprintf(w, "<html><body><h1>%s</h1></body></html>\n", http.StatusText(status))
 	}))

@@ -13,7 +13,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/redis/go-redis/v9"
 
@@ -52,9 +51,6 @@ func init() {
 	}
 }
 
-// redisNodeTimeout lets a quorum's calls succeed on a busy machine.
-const redisNodeTimeout = 3 * time.Second
-
 // redisStore is a deployment of one topology, and the application's clients for it.
 type redisStore struct {
 	*servers.RedisDeployment
@@ -85,9 +81,6 @@ func (r *redisStore) writePassword(password string) {
 
 // url is ready for one more parameter.
 func (r *redisStore) url(scheme string) string {
-	if r.topology == "quorum" {
-		return fmt.Sprintf("%s?node_timeout=%v&", r.URL(scheme), redisNodeTimeout)
-	}
 	return r.URL(scheme) + "?"
 }
 
@@ -121,7 +114,7 @@ func (r *redisStore) openClients(dial func(context.Context, string, string) (net
 		for o.Addrs = range slices.Chunk(r.Addrs, 1) {
 			clients = append(clients, connect())
 		}
-		return redislock.NewQuorumLockManager(clients, cfg, &redislock.QuorumOptions{NodeTimeout: redisNodeTimeout})
+		return redislock.NewQuorumLockManager(clients, cfg, nil)
 	}
 }
 

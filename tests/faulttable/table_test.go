@@ -24,6 +24,9 @@ func TestMain(m *testing.M) {
 
 func TestEveryStoreHasEveryState(t *testing.T) {
 	for store, rows := range stores {
+		if slowStores[store] == nil {
+			t.Errorf("%s has no slow rows", store)
+		}
 		for _, s := range states {
 			if !slices.ContainsFunc(rows, func(r row) bool { return r.state == s }) {
 				t.Errorf("%s has no row for %s", store, s.name)
@@ -45,6 +48,7 @@ var table *testing.T
 func TestFaultTable(t *testing.T) {
 	table = t
 	t.Cleanup(func() { t.Logf("%d cells ran, and %d do not apply", cellsRun.Swap(0), cellsNotApplicable.Swap(0)) })
+	t.Run("slow", runSlowRows)
 	for _, store := range slices.Sorted(maps.Keys(stores)) {
 		for _, r := range stores[store] {
 			name := r.state.name

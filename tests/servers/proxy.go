@@ -89,7 +89,7 @@ func (p *Proxy) Strand() {
 // Redirect sends new connections to another server. Open ones are not affected.
 func (p *Proxy) Redirect(target string) { p.change(func() { p.target = target }) }
 
-// Resume ends Hold, Blackhole, Strand and Refuse. Delays stay.
+// Resume ends Hold, Blackhole, Strand, Refuse and RefuseNew. Delays stay.
 func (p *Proxy) Resume() {
 	p.change(func() {
 		for l := range p.links {
@@ -115,6 +115,10 @@ func (p *Proxy) Refuse() {
 		p.cutAll()
 	})
 }
+
+// RefuseNew cuts every new connection until Resume, as a server at its connection
+// limit does. Open ones are not affected.
+func (p *Proxy) RefuseNew() { p.change(func() { p.refuse = true }) }
 
 func (p *Proxy) refuses() bool {
 	p.mu.Lock()
