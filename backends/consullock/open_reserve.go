@@ -2,6 +2,7 @@ package consullock
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"sync"
 
@@ -26,6 +27,9 @@ func newReserve(like *http.Transport) *reserve {
 	return &reserve{transport: transport}
 }
 
+// openingKey marks the context of the request that opens the reserve.
+type openingKey struct{}
+
 // serves reports whether a request should use the reserve.
 func (r *reserve) serves(ctx context.Context) bool {
 	if ctx.Value(urgentKey{}) == nil {
@@ -33,36 +37,38 @@ func (r *reserve) serves(ctx context.Context) bool {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.users > 0
+	return r.users > 0 || ctx.Value(openingKey{}) != nil
 }
 
-// add changes the number of users and returns it. The last one closes the connection.
-func (r *reserve) add(n int) int {
+// add changes the number of users. The last one closes the connection.
+func (r *reserve) add(n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.users += n
 	if r.users == 0 {
 		r.transport.CloseIdleConnections()
 	}
-	return r.users
 }
 
-// keepConnection opens the reserved connection in the background, and keeps it until
-// release is called. It does nothing on the application's client.
-func (b *Backend) keepConnection(ctx context.Context) (release func()) {
+// keepConnection opens the reserved connection, and keeps it until release is called. It
+// does nothing on the application's client.
+func (b *Backend) keepConnection(ctx context.Context) (release func(), _ error) {
 	if b.reserve == nil {
-		return func() {}
+		return func() {}, nil
 	}
-	if b.reserve.add(1) == 1 {
-		b.tasks.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, backgroundTimeout)
-			defer cancel()
-			_ = b.call(ctx, b.renewalSlots, func(ctx context.Context) error { // or the first renewal opens it
-				var leader string
-				_, err := b.client.Raw().Query("/v1/status/leader", &leader, new(api.QueryOptions).WithContext(ctx))
-				return err
-			})
-		})
+	ctx, cancel := context.WithTimeout(context.WithValue(ctx, openingKey{}, true), backgroundTimeout)
+	defer cancel()
+	err := b.call(ctx, b.renewalSlots, func(ctx context.Context) error {
+		var leader string
+		_, err := b.client.Raw().Query("/v1/status/leader", &leader, new(api.QueryOptions).WithContext(ctx))
+		if errors.As(err, new(api.StatusError)) {
+			return nil // a proxy may refuse this path, but the connection is open
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
 	}
-	return func() { b.reserve.add(-1) }
+	b.reserve.add(1)
+	return func() { b.reserve.add(-1) }, nil
 }

@@ -12,14 +12,21 @@ const sessionWatchDelay = 100 * time.Millisecond
 // watchSession detects that a session was destroyed, by its guard key. The query
 // occupies a connection, so it runs only for holders. Waiters find out when they poll.
 func (b *Backend) watchSession(s *session) {
-	for b.awaitHolder(s) {
+	for failures := 0; b.awaitHolder(s); {
+		// Renewals need a connection more than the watch does.
+		release, err := b.keepConnection(s.Context())
+		if err != nil {
+			failures++
+			_ = task.Sleep(s.Context(), task.Backoff(failures))
+			continue
+		}
 		b.watchWhileHeld(s)
+		release()
 	}
 }
 
 func (b *Backend) watchWhileHeld(s *session) {
 	ctx := s.Context()
-	defer b.keepConnection(ctx)()
 	var index uint64
 	for failures := 0; ctx.Err() == nil && b.hasHolder(s); {
 		kv, next, err := b.awaitKey(ctx, s.GuardKey, index)

@@ -49,6 +49,7 @@ type transport struct {
 
 	latency     latency.Estimate
 	checking    atomic.Bool
+	checkPause  time.Duration         // after a check; used only while checking is set
 	lastFailure atomic.Pointer[error] // nil after a response from etcd
 
 	mu   sync.Mutex
@@ -56,7 +57,7 @@ type transport struct {
 }
 
 func newTransport(client *clientv3.Client, tasks *task.Group, probed string) *transport {
-	t := &transport{client: client, tasks: tasks, probed: probed}
+	t := &transport{client: client, tasks: tasks, probed: probed, checkPause: silentAfter}
 	t.stockKV = clientv3.NewKVFromKVClient(pb.NewKVClient(t), client)
 	t.conn = t.newConnection(client.ActiveConnection())
 	return t

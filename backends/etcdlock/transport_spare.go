@@ -79,14 +79,21 @@ func (c *connection) suspect() {
 	}
 	t.tasks.Go(func() {
 		defer t.checking.Store(false)
-		c.check(t.tasks.Context())
-		_ = task.Sleep(t.tasks.Context(), silentAfter)
+		// Each spare costs a login, so the checks of a cluster that is only slow become rarer.
+		if c.check(t.tasks.Context()) {
+			t.checkPause = min(2*t.checkPause, maxSilence)
+		} else {
+			t.checkPause = silentAfter
+		}
+		_ = task.Sleep(t.tasks.Context(), t.checkPause)
 	})
 }
 
 // check replaces the connection if it does not respond and a new one does. A
-// cluster that is only slow is slow on both.
-func (c *connection) check(ctx context.Context) {
+// cluster that is only slow is slow on both. It reports whether it dialled in vain,
+// because the connection responded after all.
+func (c *connection) check(ctx context.Context) (onlySlow bool) {
+	failed := c.GetState() == connectivity.TransientFailure
 	unanswered, answered := context.WithCancel(ctx)
 	var probing sync.WaitGroup
 	defer probing.Wait()
@@ -95,10 +102,10 @@ func (c *connection) check(ctx context.Context) {
 		c.probeEndpoints(unanswered)
 		answered()
 	})
-	if c.GetState() == connectivity.TransientFailure {
+	if failed {
 		c.ResetConnectBackoff() // it grows to two minutes
 	} else if task.Sleep(unanswered, c.t.patience()) != nil {
-		return
+		return false
 	}
 	switch spare := c.t.dialSpare(unanswered); {
 	case spare == nil:
@@ -106,7 +113,9 @@ func (c *connection) check(ctx context.Context) {
 		_ = spare.Close()
 	default:
 		c.replaceWith(spare)
+		return false
 	}
+	return !failed && unanswered.Err() != nil
 }
 
 // probeEndpoints waits for any response to one probe per endpoint. The client uses

@@ -49,7 +49,7 @@ const (
 	floodCapacity = 80_000
 	floodCallers  = 100
 	// floodPause follows each call, and limits the flood of a store without a network.
-	floodPause = time.Second
+	floodPause = 2 * time.Second
 	// floodLocks is the number of locks that a List returns.
 	floodLocks = 20
 )

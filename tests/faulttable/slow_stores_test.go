@@ -59,7 +59,11 @@ func slowRedis(topology string, ownClient bool) slowStore {
 			s := startRedisStore(t, topology)
 			direct := s.openClients(s.bypass)
 			if ownClient {
-				return through(s.openClients(nil), direct, s.Proxies...)
+				r := through(s.openClients(nil), direct, s.Proxies...)
+				for _, state := range []*slowState{floodOfReads, floodOfAcquisitions} {
+					r.notApplicable[state] = "the client differs from that of a URL only in its timeouts and handshake"
+				}
+				return r
 			}
 			return through(openURL(s.URL("redis")+"?"+s.Login(s.passwordFile)), direct, s.Proxies...)
 		}

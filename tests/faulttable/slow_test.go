@@ -15,7 +15,7 @@ const (
 	// renewalDue is shortly before the first renewal of a lock with slowTTL.
 	renewalDue = 8 * time.Second
 	// slowPatience ends a slow row that hangs.
-	slowPatience = 2 * time.Minute
+	slowPatience = 100 * time.Second
 )
 
 // runSlowRows runs all rows at once, whatever -parallel says, because they only wait.
