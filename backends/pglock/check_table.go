@@ -96,7 +96,7 @@ func (c *check) timeouts(statement time.Duration, noConnectTimeout bool) {
 			fmt.Sprintf("ALTER ROLE … SET statement_timeout = '%v' or more for the user that takes locks", minStatementTimeout),
 			"statement_timeout is %v: while the server is busy, renewals fail and locks can be lost", statement)
 	case noConnectTimeout:
-		c.Addf(checkTimeouts, driver.SeverityWarning, "set connect_timeout in the URL, or ConnConfig.ConnectTimeout, to about 5 seconds",
+		c.Addf(checkTimeouts, driver.SeverityWarning, "set connect_timeout in the URL, or ConnConfig.ConnectTimeout, to between 5 and 20 seconds",
 			"connect_timeout is not set: an unresponsive server blocks the pool for minutes, and locks can be lost")
 	default:
 		c.ok(checkTimeouts, "statement_timeout and connect_timeout are suitable")

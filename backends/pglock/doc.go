@@ -18,8 +18,8 @@
 //
 // Both modes need tables and functions. Create them with [CreateSchema], with
 // "dlm schema apply", or with [SchemaSQL] in a migration. [GrantSQL] returns the
-// statements that give another role access. Set connect_timeout on the pool to about
-// 5 seconds. Manager.Check and "dlm doctor" verify the setup.
+// statements that give another role access. Set connect_timeout on the pool to between
+// 5 and 20 seconds. Manager.Check and "dlm doctor" verify the setup.
 //
 // # Connections
 //
