@@ -3,6 +3,13 @@ package main
 // slowStoreMutants are bugs that make a backend take a slow store for a failed one.
 var slowStoreMutants = []mutant{
 	{
+		name: "slowstore/redis-renewal-skips-hooks",
+		file: "internal/redisclient/hooks.go",
+		old:  "clone.AddHook(hook)",
+		new:  "_ = hook",
+		pkg:  "./internal/redisclient", test: "^TestWithTimeoutKeepsHooks$",
+	},
+	{
 		name: "slowstore/redis-renewal-keeps-read-timeout",
 		file: "backends/redislock/internal/server/timeout.go",
 		old:  "!renewal && !c.slow.Load()",

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+
+	"github.com/go-dlm/dlm/internal/redisclient"
 )
 
 // When the client's read timeout passes, go-redis closes the connection. That discards a
@@ -30,7 +32,7 @@ func (c *Conn) patientClient(ctx context.Context, node *redis.Client, renewal bo
 	if own := node.Options().ReadTimeout; own <= 0 || own >= timeout {
 		return nil
 	}
-	return node.WithTimeout(timeout) // shares the pools and hooks
+	return redisclient.WithTimeout(node, c.Cluster, timeout)
 }
 
 // observeDuration records whether a request that began at start needed more than the read timeout.
