@@ -11,6 +11,7 @@ import (
 
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
+	"github.com/go-dlm/dlm/internal/backend/task"
 	"github.com/go-dlm/dlm/internal/backend/tickets"
 )
 
@@ -35,7 +36,7 @@ func (b *Backend) Extend(ctx context.Context, batch []driver.Renewal) {
 		}
 		unknown := b.verifyGrants(ctx, renewals, hedgeDelay)
 		b.findGrants(ctx, unknown, hedgeDelay)
-		b.renewAgedSessions(ctx, renewals)
+		b.renewAgedSessions(ctx, renewals, 2*time.Since(start))
 		b.extendGrants(ctx, renewals, start)
 	}
 }
@@ -106,8 +107,9 @@ func (b *Backend) adoptGrant(r *renewal, list []ticket, readAt int64) error {
 }
 
 // renewAgedSessions renews the leases that a stall has left too old. That takes one
-// request for each, whereas moving their tickets takes a write for each ticket.
-func (b *Backend) renewAgedSessions(ctx context.Context, renewals []*renewal) {
+// request for each, whereas moving their tickets takes a write for each ticket. It waits
+// only for a limited time, because keep-alives may be blocked while other requests work.
+func (b *Backend) renewAgedSessions(ctx context.Context, renewals []*renewal, limit time.Duration) {
 	var aged []*session
 	b.mu.Lock()
 	for _, r := range renewals {
@@ -119,9 +121,16 @@ func (b *Backend) renewAgedSessions(ctx context.Context, renewals []*renewal) {
 		}
 	}
 	b.mu.Unlock()
+	if len(aged) == 0 {
+		return
+	}
+	ctx, cancel := task.HalfOf(ctx)
+	defer cancel()
+	ctx, stop := context.WithTimeout(ctx, limit)
+	defer stop()
 	var wg sync.WaitGroup
 	for _, s := range aged {
-		wg.Go(func() { b.sessions.TryRenew(ctx, s) })
+		wg.Go(func() { _ = b.sessions.Renew(ctx, s) }) // otherwise the tickets move
 	}
 	wg.Wait()
 }

@@ -55,8 +55,8 @@ var storeMutants = []mutant{
 	{
 		name: "redis/script-shared-behind-proxy",
 		file: "backends/redislock/internal/server/topology.go",
-		old:  "t.Layout == redisclient.Single",
-		new:  "t.Layout != redisclient.Sharded",
+		old:  "c.Topology(ctx)\n\treturn err == nil && t.Layout == redisclient.Single",
+		new:  "c.Topology(ctx)\n\treturn err == nil && t.Layout != redisclient.Sharded",
 		pkg:  "./tests/redislock", test: "^TestProxyWithOneServer$",
 	},
 	{
