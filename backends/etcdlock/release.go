@@ -1,6 +1,7 @@
 package etcdlock
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -115,11 +116,17 @@ func (b *Backend) purge(ctx context.Context, e *entry) error {
 	defer leave()
 	b.mu.Lock()
 	t, sessions := deleteTxn(e.name, e.rev, clientv3.OpGet(e.name)), e.pending.Sessions()
-	b.mu.Unlock()
+	// A rewrite fails every acquisition in flight, so one serves all the purges that it can.
+	cutOffAt := make(map[*session]int64)
 	for _, s := range sessions {
+		if e.pending.CutOff(s) {
+			cutOffAt[s] = s.Guard
+			continue
+		}
 		rewrite := putGuard(s.GuardKey, s.Data.id)
 		t.then, t.otherwise = append(t.then, rewrite), append(t.otherwise, rewrite)
 	}
+	b.mu.Unlock()
 	r, err := b.commit(ctx, t)
 	if leaseGone(err) {
 		return b.refreshGuards(ctx, sessions)
@@ -137,7 +144,7 @@ func (b *Backend) purge(ctx context.Context, e *entry) error {
 	defer b.mu.Unlock()
 	b.purgedAt = max(b.purgedAt, r.rev)
 	for _, s := range sessions {
-		e.pending.Resolve(s, rewrittenAt)
+		e.pending.Resolve(s, cmp.Or(cutOffAt[s], rewrittenAt))
 	}
 	return nil
 }

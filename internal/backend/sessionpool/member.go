@@ -98,6 +98,10 @@ func (p *Pending[D, T]) Sessions() []*Session[D, T] {
 	return slices.Collect(maps.Keys(p.guards))
 }
 
+// CutOff reports whether the guard key of s has been rewritten since the last request,
+// which then cannot apply any more.
+func (p *Pending[D, T]) CutOff(s *Session[D, T]) bool { return p.guards[s] < s.Guard }
+
 // Resolve forgets the requests that a rewrite of the guard key at this revision
 // has cut off. The caller must have read what they wrote before it.
 func (p *Pending[D, T]) Resolve(s *Session[D, T], revision int64) {

@@ -222,6 +222,13 @@ func TestPending(t *testing.T) {
 		if p.Resolve(a, 5); !slices.Equal(p.Sessions(), []*session{a}) {
 			t.Error("want only the request that compares the current guard")
 		}
+		if p.CutOff(a) {
+			t.Error("the request counts as cut off before a rewrite")
+		}
+		a.ObserveGuard(6)
+		if !p.CutOff(a) {
+			t.Error("another ticket's rewrite did not cut the request off")
+		}
 		if p.Resolve(a, 6); p.Any() || a.Guard != 6 {
 			t.Error("a rewrite did not resolve the request")
 		}
