@@ -84,8 +84,9 @@ type slowCell struct {
 	*slowRow
 	t *testing.T
 	// rowT outlasts the state.
-	rowT *testing.T
-	ctx  context.Context
+	rowT   *testing.T
+	ctx    context.Context
+	giveUp *time.Timer // ends ctx
 
 	readyToLock, readyToBegin func()
 }
@@ -103,9 +104,10 @@ func (r *slowRow) startCell(rowT *testing.T, running *sync.WaitGroup, name call,
 		defer leave()
 		rowT.Run(string(name), func(t *testing.T) {
 			defer leave()
-			ctx, cancel := context.WithTimeout(t.Context(), slowPatience)
+			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
-			c.t, c.ctx = t, ctx
+			c.t, c.ctx, c.giveUp = t, ctx, time.AfterFunc(slowPatience, cancel)
+			defer c.giveUp.Stop()
 			cellsRun.Add(1)
 			run(c)
 		})
@@ -166,6 +168,7 @@ func (c *slowCell) awaitBegin() {
 	c.readyToLock()
 	c.readyToBegin()
 	<-c.began.open
+	c.giveUp.Reset(slowPatience)
 }
 
 // heldLock holds a lock for longer than its TTL. The state begins just before the first renewal.
