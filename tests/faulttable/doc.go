@@ -16,7 +16,7 @@
 // In the slow rows the store still works, so nothing may fail. They use the default
 // timeouts and a TTL of 30s. A holder keeps its lock, a waiter gets a released lock, and
 // a free key is granted. slow_states_test.go has their states, and slow_stores_test.go
-// their stores.
+// their stores. TestOverloads adds cases with thousands of locks or callers.
 //
 // To run one row or cell:
 //

@@ -22,7 +22,18 @@ import (
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
-// overloads are slow rows with many locks or callers, for one store each.
+// TestOverloads is not part of the table, because its thousands of goroutines would starve
+// the rows under the race detector.
+func TestOverloads(t *testing.T) {
+	for name, run := range overloads {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			run(t)
+		})
+	}
+}
+
+// overloads are cases with many locks or callers, for one store each.
 var overloads = map[string]func(*testing.T){
 	"redis-stalls-at-half-load": redisStallsAtHalfLoad,
 	"redis-lists":               func(t *testing.T) { listsCostNoLock(t, startQueuedRedis) },

@@ -22,9 +22,6 @@ const (
 func runSlowRows(t *testing.T) {
 	var running sync.WaitGroup
 	defer running.Wait()
-	for name, run := range overloads {
-		running.Go(func() { t.Run(name, run) })
-	}
 	for name, start := range slowStores {
 		running.Go(func() { t.Run(name, func(t *testing.T) { runSlowStore(t, start) }) })
 	}
