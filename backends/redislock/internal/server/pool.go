@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+
+	"github.com/go-dlm/dlm/internal/backend/hedge"
 )
 
 // A pooled connection can become useless without being closed: a firewall drops its
@@ -76,18 +78,17 @@ func (c *Conn) testPools(node *redis.Client) {
 	// The pause limits the pings that impatient callers cause.
 	defer func() { time.AfterFunc(idlePingTimeout, func() { c.testing.Delete(addr) }) }()
 	if c.UsesSentinel() {
-		redialSentinel(client.Options())
+		go redialSentinel(client.Options())
 	}
 	stats := client.PoolStats()
 	if stats.TotalConns == 0 && (stats.PipelineStats == nil || stats.PipelineStats.TotalConns == 0) {
 		return
 	}
-	start := time.Now()
 	c.silent.Store(true)
-	if pingNew(client.Options()) != nil {
+	took, err := c.timeNewPing(client.Options())
+	if err != nil {
 		return
 	}
-	took := time.Since(start)
 	c.silent.Store(took > stallDelay)
 	pingIdle(client.WithTimeout(idlePingTimeout + 2*took)) // shares the pools
 	if took > stallDelay {
@@ -113,12 +114,29 @@ func (c *Conn) leaveReplica(ctx context.Context) {
 	})
 }
 
-// pingNew pings on a connection outside the pools. It sends no credentials, because a
-// refusal is a response too.
-func pingNew(o *redis.Options) (err error) {
-	defer Package.Recover(&err)
+// timeNewPing returns how long the server takes to respond on a new connection. A dial
+// through Sentinel can still meet a dead connection, so it is repeated while it hangs.
+func (c *Conn) timeNewPing(o *redis.Options) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), newPingTimeout)
 	defer cancel()
+	pause := func(sent int) time.Duration {
+		if c.UsesSentinel() {
+			return time.Duration(sent) * redialPause
+		}
+		return 2 * newPingTimeout // never
+	}
+	return hedge.Do(ctx, pause, func(ctx context.Context) (time.Duration, error) {
+		return await(ctx, func() (time.Duration, error) {
+			start := time.Now()
+			err := pingNew(ctx, o)
+			return time.Since(start), err
+		})
+	})
+}
+
+// pingNew pings on a connection outside the pools. It sends no credentials, because a
+// refusal is a response too.
+func pingNew(ctx context.Context, o *redis.Options) error {
 	conn, err := o.Dialer(ctx, o.Network, o.Addr)
 	if err != nil {
 		return err
