@@ -19,8 +19,10 @@ const (
 	dialTimeout = 3 * time.Second
 	// handshakeTimeout is longer, because a slow agent delays the handshake but not the dial.
 	handshakeTimeout = 4 * time.Second
-	// maxSilence is how long a renewal waits for an agent before later requests go to the next.
-	maxSilence = time.Second
+	// maxSilence is how long a request waits for an agent before later ones go to the next.
+	// It ends before the creation of a session is repeated. Renewals and releases have less time.
+	maxSilence       = 4 * time.Second
+	maxUrgentSilence = time.Second
 )
 
 // idleConnTimeout is short because all processes of a host share the agent's
@@ -58,12 +60,16 @@ func (t *failover) closeIdle() {
 	t.reserve.transport.CloseIdleConnections()
 }
 
-// send sends a request to an agent. A renewal has no timeout that would move on from a
-// silent agent, so a timer does that for its repetition.
+// send sends a request to an agent. A slow request stays open, so no timeout would move on
+// from a silent agent. A timer does that for the request's repetition.
 func (t *failover) send(req *http.Request, agent int64) (*http.Response, error) {
 	ctx := req.Context()
+	silence := maxSilence
 	if deadline, ok := ctx.Deadline(); ok && ctx.Value(urgentKey{}) != nil {
-		defer time.AfterFunc(min(maxSilence, time.Until(deadline)/8), func() { t.next(agent) }).Stop()
+		silence = min(maxUrgentSilence, time.Until(deadline)/8)
+	}
+	if blocking := req.URL.Query().Has("index"); !blocking {
+		defer time.AfterFunc(silence, func() { t.next(agent) }).Stop()
 	}
 	if t.reserve.serves(ctx) {
 		return t.reserve.transport.RoundTrip(req)

@@ -153,7 +153,9 @@ func (r batchRequest) roundTrip(ctx context.Context, n *node) batchResponse {
 	timeout := startWithin(r.patience)
 	if r.renews {
 		ctx = context.WithValue(ctx, renewalKey{}, true)
-		timeout = r.callersTimeout()
+		// The node's clock is known only as of its last response, so it would give up before
+		// the callers do. They cancel the request when they leave.
+		timeout += r.callersTimeout()
 	}
 	req := &dlmv1.BatchRequest{Steps: r.steps, LivenessWindow: durationpb.New(r.b.props.LivenessWindow)}
 	req.Deadline, req.OtherDeadlines = n.clocks.after(timeout)
@@ -178,7 +180,7 @@ func (r batchRequest) roundTrip(ctx context.Context, n *node) batchResponse {
 	return batchResponse{results: res.Results}
 }
 
-// callersTimeout returns how long the last caller waits. The node does no work after that.
+// callersTimeout returns how long the last caller waits.
 func (r batchRequest) callersTimeout() (timeout time.Duration) {
 	for _, c := range r.calls {
 		deadline, ok := c.ctx.Deadline()
