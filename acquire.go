@@ -210,7 +210,7 @@ func (a *acquisition) afterFailure(ctx context.Context, err error) (*grant, erro
 	}
 	delay := m.retryDelay(err, a.failures)
 	if a.queued {
-		delay = min(delay, m.policy.RefreshInterval()) // a longer pause could cost the ticket
+		delay = m.policy.WaiterBackoff(a.failures)
 	}
 	sleep(ctx, m.ctx, delay)
 	return nil, a.ended(ctx)

@@ -294,7 +294,7 @@ func TestGuaranteeSlowPausesEndInTime(t *testing.T) {
 		time.AfterFunc(500*ms, func() { refusals.Store(1) })
 		_, err := c.AcquireLock(t.Context(), "held", 30*sec)
 		must(t, err)
-		wantAt(t, "the waiter's grant", start, time.Now(), 3500*ms)
+		wantAt(t, "the waiter's grant", start, time.Now(), 2*sec)
 	})
 }
 

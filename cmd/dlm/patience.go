@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/go-dlm/dlm/cmd/dlm/internal/traffic"
@@ -53,7 +54,7 @@ func (j *job) callContext(ctx context.Context) (context.Context, context.CancelF
 type timeoutContext struct{ context.Context }
 
 func (c timeoutContext) Err() error {
-	if context.Cause(c.Context) == context.DeadlineExceeded {
+	if errors.Is(context.Cause(c.Context), context.DeadlineExceeded) {
 		return context.DeadlineExceeded
 	}
 	return c.Context.Err()

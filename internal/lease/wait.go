@@ -78,6 +78,14 @@ func (p *Policy) RefreshInterval() time.Duration {
 	return sessionPoll
 }
 
+// WaiterBackoff returns a waiter's delay after this many consecutive failures. It has half
+// the usual jitter, so that the default retries always last 8s. It ignores a server's
+// request for a pause and limits RetryInterval, because a long delay would cost the ticket.
+func (p *Policy) WaiterBackoff(failures int) time.Duration {
+	delay := min(Exponential(p.RetryInterval, maxBackoff, failures), max(p.RefreshInterval(), maxBackoff))
+	return delay - p.Rand(delay/4+1)
+}
+
 // PollDelay returns how long a waiter sleeps unless it is notified. The rank is 0 if
 // the manager has a subscription. Otherwise it is the waiter's place among the
 // manager's waiters for the key, starting at 1, and the n-th polls n times less often

@@ -54,6 +54,16 @@ func TestHandOverNeedsNumberedTicket(t *testing.T) {
 	equal(t, "accepted", ok, false)
 }
 
+func TestWaiterBackoff(t *testing.T) {
+	var shortest time.Duration
+	for failures := 1; failures <= 10; failures++ {
+		shortest += policy(jittered).WaiterBackoff(failures)
+	}
+	equal(t, "ten retries with the most jitter", shortest, 11_150*ms/4*3)
+	patient := policy(func(p *lease.Policy) { p.RetryInterval = time.Minute })
+	equal(t, "a RetryInterval above the ticket's life", patient.WaiterBackoff(1), 2500*ms)
+}
+
 func TestPollDelay(t *testing.T) {
 	fast := func(p *lease.Policy) { p.PollInterval = 50 * ms }
 	for _, tt := range []struct {

@@ -42,8 +42,8 @@ var overloadMutants = []mutant{
 	{
 		name: "overload/pause-outlasts-ticket",
 		file: "acquire.go",
-		old:  "delay = min(delay, m.policy.RefreshInterval())",
-		new:  "delay = max(delay, m.policy.RefreshInterval())",
+		old:  "delay = m.policy.WaiterBackoff(a.failures)",
+		new:  "delay += m.policy.WaiterBackoff(a.failures)",
 		pkg:  ".", test: "^TestGuaranteeSlowPausesEndInTime$",
 	},
 	{

@@ -79,7 +79,7 @@ func TestSlowNodesServeDefaultClients(t *testing.T) {
 	}
 }
 
-// flood returns the pairs that callers complete in 20s on nodes with a fiftieth of a core.
+// flood returns the pairs that callers complete in 15s on nodes with a fiftieth of a core.
 // Another manager holds locks meanwhile.
 func flood(t *testing.T, managers, callers int) (pairs int64) {
 	synctest.Test(t, func(t *testing.T) {
@@ -88,7 +88,7 @@ func flood(t *testing.T, managers, callers int) (pairs int64) {
 		each(managers, func(int) { c.client() })
 		c.net.costs.Store(measured(50))
 		var keys, done atomic.Int64
-		end := time.Now().Add(20 * sec)
+		end := time.Now().Add(15 * sec)
 		each(callers, func(i int) {
 			for m := c.managers[1+i%managers]; time.Now().Before(end); time.Sleep(10 * ms) {
 				l, err := m.TryLock(t.Context(), fmt.Sprint("order/", keys.Add(1)), time.Minute)

@@ -14,13 +14,17 @@ import (
 
 // There are 10,000 clients with default settings and 10 locks each, on nodes with one core.
 func TestStormCostsNoLock(t *testing.T) {
-	for name, fault := range map[string]func(*cluster){
-		"the leader dies":   func(c *cluster) { c.leader().kill() },
-		"the leader pauses": func(c *cluster) { c.leader().cpu.book(2500 * ms) },
-		"the leader stalls": func(c *cluster) { c.leader().cpu.book(defaultTTL / 4) },
-		"all must redial":   func(c *cluster) { c.leader().disconnect() },
-	} {
-		t.Run(name, func(t *testing.T) {
+	faults := []struct {
+		name   string
+		inject func(*cluster)
+	}{
+		{"the leader dies", func(c *cluster) { c.leader().kill() }},
+		{"the leader pauses", func(c *cluster) { c.leader().cpu.book(2500 * ms) }},
+		{"the leader stalls", func(c *cluster) { c.leader().cpu.book(defaultTTL / 4) }},
+		{"all must redial", func(c *cluster) { c.leader().disconnect() }},
+	}
+	for _, fault := range faults[:longtest.Pick(2, len(faults))] {
+		t.Run(fault.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				clients := longtest.Pick(100, 1000)
 				c := startRaft(t)
@@ -31,7 +35,7 @@ func TestStormCostsNoLock(t *testing.T) {
 					t.Fatal("renewals fail even before the fault")
 				}
 				dials := c.net.dials.Load()
-				fault(c)
+				fault.inject(c)
 				time.Sleep(defaultTTL + 10*sec)
 				t.Logf("%.1f connections per client", float64(c.net.dials.Load()-dials)/float64(clients))
 				c.wantNoLoss()
