@@ -153,6 +153,13 @@ var mishaps = map[string]func(n node, method, body string){
 		<-n.begin(ctx, method, body)
 		n.store.afterAcquire = nil
 	},
+	"disconnected during the verification": func(n node, method, body string) {
+		ctx, disconnect := context.WithCancel(n.t.Context())
+		defer disconnect()
+		n.store.afterAcquire = func() { n.store.afterAcquire = disconnect }
+		<-n.begin(ctx, method, body)
+		n.store.afterAcquire = nil
+	},
 	"store fails": func(n node, method, body string) {
 		n.store.loseAcquires.Store(true)
 		equal(n.t, "notApplied", n.post(method, body).detail(n.t, 503).NotApplied, false)
@@ -193,6 +200,7 @@ func TestLateDuplicateOfAnEndedRequestIsProvisional(t *testing.T) {
 	} {
 		for _, c := range [][2]string{
 			{"Acquire", "unread"}, {"Acquire", "disconnected"}, {"Acquire", "store fails"}, {"TryLock", "disconnected"}, {"TryLock", "store fails"},
+			{"TryLock", "disconnected during the verification"},
 		} {
 			onTwoNodes(t, fmt.Sprint(ending, c), func(t *testing.T, a, b node) {
 				old := a.post("TryLock", withID("x")).lock(t)
