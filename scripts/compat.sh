@@ -5,7 +5,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 root=$PWD
-releases=(5bd436e 064949a)
+releases=(5bd436e 064949a 7b5c4ac)
 
 # A fixed path keeps the releases' packages in the build cache.
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/dlm-releases

@@ -171,6 +171,17 @@ func TestChoose(t *testing.T) {
 	daemontest.WantError(t, err, driver.ErrInvalid, "isolated and stranger belong to different clusters")
 }
 
+func TestCanceledSearchFindsNothing(t *testing.T) {
+	b := open(t, Options{}, daemontest.Start(t, server.Config{}).Addr)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	for _, find := range []finder{b.nodes.findSuccessor, b.nodes.findLeader} {
+		if n, _ := find(ctx, b.nodes.node); n != nil {
+			t.Errorf("found %s", n.addr)
+		}
+	}
+}
+
 func TestURL(t *testing.T) {
 	for _, c := range [][2]string{
 		{"dlm://a,b:1,[::1]/", "dlm at a:7420,b:1,[::1]:7420 <nil>"},

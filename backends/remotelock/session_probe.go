@@ -160,7 +160,8 @@ func choose(probes []probe, avoid string) (*node, error) {
 		}
 	}
 	if best == nil {
-		return nil, apiconv.NotApplied(errors.Join(errs...))
+		// There is no probe at all if the search was canceled before its first dial.
+		return nil, apiconv.NotApplied(cmp.Or(errors.Join(errs...), context.Canceled))
 	}
 	return best, nil
 }

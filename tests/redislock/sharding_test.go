@@ -200,10 +200,11 @@ func TestProxyWithOneServer(t *testing.T) {
 		p.routeBy(func(string) int { return 0 })
 		b := backend(t, p.client(t), redislock.Options{})
 		multiKeyPaths["extend"](t, b, b, "k")
+		multiKeyPaths["multi-lock"](t, b, b, "multi")
 		if n := p.mixed.Load(); n > 0 {
 			t.Errorf("%s: %d scripts had keys in several slots", keyless, n)
 		}
-		if list, err := b.List(t.Context(), "", "", 0); err != nil || len(list) != 10 {
+		if list, err := b.List(t.Context(), "k", "", 0); err != nil || len(list) != 10 {
 			t.Errorf("%s: %d of 10 locks are listed: %v", keyless, len(list), err)
 		}
 		expectFinding(t, checkedAt(t, p.addr), "topology", driver.SeverityUnknown, "a proxy")
