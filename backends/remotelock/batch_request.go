@@ -40,7 +40,8 @@ type batchResponse struct {
 // failed reports whether another node might do better.
 func (r batchResponse) failed() bool {
 	return r.err != nil || slices.ContainsFunc(r.results, func(result *dlmv1.StepResult) bool {
-		return result.Error != nil && result.Error.Reason != dlmv1.Reason_REASON_LOST
+		reason := result.GetError().GetReason()
+		return reason == dlmv1.Reason_REASON_UNAVAILABLE || reason == dlmv1.Reason_REASON_RATE_LIMITED
 	})
 }
 

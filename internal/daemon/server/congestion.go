@@ -9,31 +9,34 @@ import (
 const congestionMemory = 2 * time.Second
 
 // congestion measures how long renewals and releases wait at the store, or for the CPU on
-// their way there. It times one call at a time. The zero value has seen no delay.
+// their way there. The zero value has seen no delay.
+//
+// Only the latest call to return counts, and those that began after it. One key that hangs
+// therefore does not make a node look overloaded.
 type congestion struct {
 	mu      sync.Mutex
-	started time.Time     // of the call that is being timed; zero if there is none
-	last    time.Duration // of the latest timed call
-	ended   time.Time     // when that call returned
+	started time.Time     // of the first call since the latest return; zero if there is none
+	last    time.Duration // of the latest call to return
+	ended   time.Time     // when it returned
 	fastest time.Duration // of a successful call: what the store needs without a queue
 }
 
-// begin reports whether a call that starts now is timed. If so, end must follow.
-func (c *congestion) begin() bool {
+// begin notes a call that starts now, and returns the argument for end.
+func (c *congestion) begin() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.started.IsZero() {
-		return false
+	now := time.Now()
+	if c.started.IsZero() {
+		c.started = now
 	}
-	c.started = time.Now()
-	return true
+	return now
 }
 
-func (c *congestion) end(succeeded bool) {
+func (c *congestion) end(began time.Time, succeeded bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.ended = time.Now()
-	c.last = c.ended.Sub(c.started)
+	c.last = c.ended.Sub(began)
 	c.started = time.Time{}
 	if succeeded && (c.fastest == 0 || c.last < c.fastest) {
 		c.fastest = max(c.last, 1)

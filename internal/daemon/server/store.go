@@ -199,11 +199,9 @@ func (s *store) extend(ctx context.Context, batch []driver.Renewal) {
 		}
 	}
 	if len(bound) > 0 {
-		timed := s.shedder.begin()
+		began := s.shedder.begin()
 		s.backend.Extend(ctx, bound)
-		if timed {
-			s.shedder.end(bound[0].Err == nil)
-		}
+		s.shedder.end(began, bound[0].Err == nil)
 	}
 	for i := range batch {
 		r := &batch[i]
@@ -224,11 +222,9 @@ func (s *store) release(ctx context.Context, lease driver.Lease) (err error) {
 	if lease, err = bindRelease(access.FromContext(ctx), lease); err != nil {
 		return err
 	}
-	timed := s.shedder.begin()
+	began := s.shedder.begin()
 	err = s.backend.Release(ctx, lease)
-	if timed {
-		s.shedder.end(err == nil)
-	}
+	s.shedder.end(began, err == nil)
 	if err != nil {
 		return err
 	}

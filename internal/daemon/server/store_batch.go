@@ -54,12 +54,11 @@ func (g *stepGroup) addRelease(lease driver.Lease) bool {
 // run returns the steps with their results, as the client may see them.
 func (g *stepGroup) run(ctx context.Context) []batch.Step {
 	s := g.store
-	release := slices.IndexFunc(g.steps, func(step batch.Step) bool { return step.Release })
-	timed := release >= 0 && s.shedder.begin()
-	s.runner.RunSteps(ctx, g.steps)
-	if timed {
-		s.shedder.end(g.steps[release].Err == nil)
+	if i := slices.IndexFunc(g.steps, func(step batch.Step) bool { return step.Release }); i >= 0 {
+		began := s.shedder.begin()
+		defer func() { s.shedder.end(began, g.steps[i].Err == nil) }()
 	}
+	s.runner.RunSteps(ctx, g.steps)
 	for i := range g.steps {
 		step, op := &g.steps[i], "release"
 		if !step.Release {

@@ -188,6 +188,25 @@ func TestShedding(t *testing.T) {
 	}
 }
 
+func TestOneHangingKeyIsNoOverload(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, store := startDaemon(t, server.Config{})
+		c.holders(2, 1, defaultTTL)
+		store.Inject(drivertest.Fault{Kind: drivertest.Hang, Key: "held/0/0"})
+		store.Inject(drivertest.Fault{Kind: drivertest.Delay, Op: drivertest.OpInspect, Delay: sec})
+		time.Sleep(6 * sec)
+		api := c.jsonClient()
+		l, err := c.client().TryLock(t.Context(), "k", defaultTTL)
+		must(t, err)
+		must(t, l.Release(t.Context()))
+		each(20, func(int) {
+			if r := api.post(t.Context(), "LockService/Get", `{"key":"k"}`); r.status != http.StatusOK {
+				t.Errorf("%+v", r)
+			}
+		})
+	})
+}
+
 // A store that is always slow is not overloaded.
 func TestDistantStoreIsNotShed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
