@@ -107,8 +107,9 @@ func (b *backend) roundTrip(ctx context.Context, c conn, req request, life time.
 		req.args = append(req.args, b.clock.expiry(life))
 	}
 	// Preparing takes a round trip on each connection, which a slow server does not repay.
-	slow := life >= abandonTimeout+time.Second
-	mode := queryMode{prepare: len(req.args) > 0 && b.prepare.Load() && !slow, explicitTx: b.explicitTx.Load()}
+	// A renewal may be the first request to find the server slow, and has no time to spare.
+	hurried := life >= abandonTimeout+time.Second || req.sql == b.st.extend
+	mode := queryMode{prepare: len(req.args) > 0 && b.prepare.Load() && !hurried, explicitTx: b.explicitTx.Load()}
 	mode.primaryOnly = req.sql == b.st.list // so that a client that only reads also follows the primary
 	sent := time.Now()
 	rows, err = c.query(ctx, mode, req.sql, req.args)

@@ -51,7 +51,11 @@ func outlastSlowStores(t *testing.T, urls map[string]string) {
 		if len(addr) != 1 {
 			continue
 		}
-		for fault, test := range map[string]func(*testing.T, store, store, *servers.Proxy){"delayed": testDelay, "stalled": testStall} {
+		faults := map[string]func(*testing.T, store, store, *servers.Proxy){"delayed": testDelay, "stalled": testStall}
+		if name == "postgres" {
+			faults["delayed while idle"] = testTwoRoundTrips
+		}
+		for fault, test := range faults {
 			running.Go(func() {
 				t.Run(name+" "+fault, func(t *testing.T) {
 					proxy := servers.StartProxy(t, addr[0])
@@ -77,6 +81,15 @@ func testDelay(t *testing.T, direct, slow store, proxy *servers.Proxy) {
 	proxy.Delay(servers.Down, 0)
 	free.let()
 	waiter.let()
+}
+
+// The command's first renewal has time for two round trips of 3.5s, but not for a third.
+func testTwoRoundTrips(t *testing.T, _, slow store, proxy *servers.Proxy) {
+	job, _ := slow.hold(t, "delayed-idle")
+	proxy.Delay(servers.Down, 3500*time.Millisecond)
+	time.Sleep(25 * time.Second)
+	proxy.Delay(servers.Down, 0)
+	job.let()
 }
 
 func testStall(t *testing.T, _, slow store, proxy *servers.Proxy) {
