@@ -199,7 +199,11 @@ func TestLateDuplicateOfAnEndedRequestIsProvisional(t *testing.T) {
 		"expired":   func(node, *dlmv1.AcquireResponse) { time.Sleep(time.Minute) },
 	} {
 		for _, c := range [][2]string{
-			{"Acquire", "unread"}, {"Acquire", "disconnected"}, {"Acquire", "store fails"}, {"TryLock", "disconnected"}, {"TryLock", "store fails"},
+			{"Acquire", "unread"},
+			{"Acquire", "disconnected"},
+			{"Acquire", "store fails"},
+			{"TryLock", "disconnected"},
+			{"TryLock", "store fails"},
 			{"TryLock", "disconnected during the verification"},
 		} {
 			onTwoNodes(t, fmt.Sprint(ending, c), func(t *testing.T, a, b node) {
