@@ -15,7 +15,10 @@ import (
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
-const releaseWithoutDaemon = "dlm-5bd436e"
+const (
+	releaseWithoutDaemon = "dlm-5bd436e"
+	firstDaemonRelease   = "dlm-064949a"
+)
 
 func forEachDaemonRelease(t *testing.T, test func(t *testing.T, old string)) {
 	forEachRelease(t, slices.DeleteFunc(slices.Clone(oldBinaries), func(path string) bool { return filepath.Base(path) == releaseWithoutDaemon }), test)

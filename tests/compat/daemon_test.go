@@ -5,6 +5,7 @@ package compat_test
 import (
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -90,9 +91,10 @@ func (u *upgrade) step(name string, change func()) {
 	must(u.t, u.run.AwaitRecovery(u.t.Context()))
 }
 
-// Shortening a pause is an entry of version 2, which the release cannot read.
+// Shortening a pause is an entry of version 2, which the daemon's first release cannot read.
 func TestNewEntryWaitsForAllMembers(t *testing.T) {
-	forEachDaemonRelease(t, func(t *testing.T, old string) {
+	first := slices.DeleteFunc(slices.Clone(oldBinaries), func(path string) bool { return filepath.Base(path) != firstDaemonRelease })
+	forEachRelease(t, first, func(t *testing.T, old string) {
 		nodes := newNodes(t, 2)
 		startCluster(nodes, old, newBinary)
 		admin, backup := nodes[1].client(newBinary), filepath.Join(t.TempDir(), "backup")

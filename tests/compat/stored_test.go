@@ -163,8 +163,12 @@ func expectRestore(t *testing.T, binary, backup string, last int64) {
 	if paused, err := time.ParseDuration(n.Status().GrantsPaused); err != nil || paused.Round(time.Hour) != 24*time.Hour {
 		t.Fatalf("grants are paused for %v (%v), want 24h", paused, err)
 	}
-	if binary != newBinary { // the release prints the backup's counter
-		n.client(binary).run(t, 0, fmt.Sprint("above ", last, ","), "cluster", "restore", backup)
+	if binary != newBinary {
+		want := "restored" // later releases print the clock if that is ahead of the backup's counter
+		if filepath.Base(binary) == firstDaemonRelease {
+			want = fmt.Sprint("above ", last, ",")
+		}
+		n.client(binary).run(t, 0, want, "cluster", "restore", backup)
 		return
 	}
 	data, err := os.ReadFile(backup)
