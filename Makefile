@@ -55,7 +55,11 @@ test-packages: servers client-tools
 .PHONY: test-faults
 test-faults: servers # these run alone: beside another package's compiler and servers, their clients time out
 	$(gotest) -count 1 -timeout 10m -run '^TestMySQLCrowd$$' ./tests/cmd
-	$(gotest) -count 1 -timeout 10m -run '^TestFaultTable$$' ./tests/faulttable
+	$(gotest) -count 1 -timeout 10m -run '^TestFaultTable$$' -skip '^TestFaultTable$$/^slow$$' ./tests/faulttable
+
+.PHONY: test-slow
+test-slow: servers ## the fault table's slow states; needs an idle machine
+	$(gotest) -count 1 -timeout 10m -run '^TestFaultTable$$/^slow$$' ./tests/faulttable
 
 .PHONY: test-clients
 test-clients: client-tools # the unit tests; the scenarios are Go tests, in tests/clients
