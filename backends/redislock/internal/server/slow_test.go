@@ -32,17 +32,17 @@ func (s *slowServer) serve(conn net.Conn) {
 		if _, err := fmt.Fscanf(r, "*%d\r\n", &n); err != nil {
 			return
 		}
-		command := ""
+		var command strings.Builder
 		for range 2 * n {
 			line, _ := r.ReadString('\n') // the next command reports a failure
-			command += line
+			command.WriteString(line)
 		}
 		reply, delay := "+OK\r\n", time.After(time.Duration(s.delay.Load()))
 		switch {
-		case strings.Contains(command, "hello"):
+		case strings.Contains(command.String(), "hello"):
 			s.logins.Add(1)
 			reply, delay = "-ERR unknown command\r\n", time.After(0)
-		case strings.Contains(command, "hangs"):
+		case strings.Contains(command.String(), "hangs"):
 			delay = nil
 		}
 		select {
