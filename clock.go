@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/internal/lease"
+	"github.com/go-dlm/dlm/internal/suspend"
 )
 
 // instant is a time on a manager's clock: the monotonic time since the manager was
@@ -28,7 +29,7 @@ type clock struct {
 const staleness = time.Millisecond
 
 func newClock() clock {
-	c := clock{base: time.Now(), suspended: systemSuspended, lastSlept: new(atomic.Int64), lastRead: new(atomic.Int64)}
+	c := clock{base: time.Now(), suspended: suspend.Total, lastSlept: new(atomic.Int64), lastRead: new(atomic.Int64)}
 	if c.suspended != nil {
 		c.asleep = c.suspended()
 	}

@@ -139,6 +139,7 @@ func NewLockManager(pool *pgxpool.Pool, cfg *dlm.LockConfig, opts *Options) (*dl
 
 func newBackend(o Options, pool connPool) *backend {
 	b := &backend{opts: o, st: o.statements(), tasks: task.NewGroup()}
+	b.clock.Backend = string(pkg)
 	b.conns = connSource{opts: &b.opts, tasks: b.tasks, pool: pool, released: make(chan struct{}, 1)}
 	b.conns.toRenewal, b.conns.toRelease = make(chan conn), make(chan conn)
 	b.conns.probes = sharedread.New(b.tasks, b.conns.probeServer)

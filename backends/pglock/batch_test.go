@@ -42,7 +42,7 @@ type callerKey struct{}
 func (d *fakePool) backend() *backend {
 	b := newBackend(Options{}, d)
 	b.setup.Pass()
-	b.clock.sample.Store(&clockSample{received: time.Now()})
+	b.clock.observe(b.clock.Bound(), time.Now().UnixMicro())
 	return b
 }
 
@@ -69,12 +69,14 @@ func (d *fakePool) borrow(ctx context.Context) (conn, error) {
 	}
 }
 
+func serverTime() string { return pgsql.Int(time.Now().UnixMicro()) }
+
 type singleConn struct{ conn }
 
 func (singleConn) release() {}
 
 func (singleConn) query(context.Context, queryMode, string, []string) ([]pgsql.Row, error) {
-	return []pgsql.Row{pgsql.Values([]string{"", "", pgsql.Int(statusOK), pgsql.Int(aloneToken), "", ""})}, nil
+	return []pgsql.Row{pgsql.Values([]string{"", "", pgsql.Int(statusOK), pgsql.Int(aloneToken), "", "", serverTime()})}, nil
 }
 
 type batchConn struct {
@@ -90,7 +92,7 @@ func (c batchConn) query(ctx context.Context, _ queryMode, _ string, args []stri
 	for list := pgsql.Split(args[0], ","); len(list.Row) > 0; {
 		key := list.Hex()
 		if keys = append(keys, key); key != "not" {
-			rows = slices.Insert(rows, 0, pgsql.Values([]string{pgsql.Int(len(keys)), pgsql.Int(key[0])}))
+			rows = slices.Insert(rows, 0, pgsql.Values([]string{pgsql.Int(len(keys)), pgsql.Int(key[0]), serverTime()}))
 		}
 	}
 	c.d.sent = append(c.d.sent, strings.Join(keys, ","))

@@ -39,10 +39,12 @@ func (c *check) revision(ctx context.Context, advisory bool) {
 	switch {
 	case err != nil:
 		c.failed(err)
-	case r.oldFunctions && advisory:
+	case r.unsafeFunctions && advisory:
 		c.Addf(checkSchema, driver.SeverityWarning, refreshHint, "%s, but %s; advisory mode is not affected", summary, outdatedRisk)
-	case r.oldFunctions:
+	case r.unsafeFunctions:
 		c.critical(checkSchema, summary+", but "+outdatedRisk, refreshHint)
+	case r.oldFunctions && !advisory:
+		c.Addf(checkSchema, driver.SeverityWarning, refreshHint, "%s, but %s", summary, clockRisk)
 	case r.missingIndexes:
 		c.ok(checkSchema, "%s; their owner can add faster indexes with `dlm schema apply`", summary)
 	default:

@@ -18,12 +18,12 @@ const (
 	maxSlowness = 30 * time.Second
 )
 
-// request is a statement with its parameters.
+// request is a statement with its parameters. Only [statements] have any.
 type request struct {
 	sql  string
 	args []string
 	// acquires are the calls to which it may give a grant or a ticket. If there are any,
-	// the expiry time is added as the last parameter.
+	// the expiry time is added as a parameter.
 	acquires []acquireCall
 }
 
@@ -103,13 +103,18 @@ func (b *backend) execOn(ctx context.Context, c conn, req request) ([]pgsql.Row,
 func (b *backend) roundTrip(ctx context.Context, c conn, req request, life time.Duration) (rows []pgsql.Row, err error) {
 	defer b.conns.release(c)
 	defer pkg.Recover(&err)
+	bound := b.clock.Bound()
 	if len(req.acquires) > 0 {
-		req.args = append(req.args, b.clock.expiry(life))
+		req.args = append(req.args, pgsql.Int(bound.Latest().Add(life).UnixMicro()))
+	}
+	timed := len(req.args) > 0
+	if timed {
+		req.args = append(req.args, bound.String())
 	}
 	// Preparing takes a round trip on each connection, which a slow server does not repay.
 	// A renewal may be the first request to find the server slow, and has no time to spare.
 	hurried := life >= abandonTimeout+time.Second || req.sql == b.st.extend
-	mode := queryMode{prepare: len(req.args) > 0 && b.prepare.Load() && !hurried, explicitTx: b.explicitTx.Load()}
+	mode := queryMode{prepare: timed && b.prepare.Load() && !hurried, explicitTx: b.explicitTx.Load()}
 	mode.primaryOnly = req.sql == b.st.list // so that a client that only reads also follows the primary
 	sent := time.Now()
 	rows, err = c.query(ctx, mode, req.sql, req.args)
@@ -120,6 +125,9 @@ func (b *backend) roundTrip(ctx context.Context, c conn, req request, life time.
 		b.explicitTx.Store(true)
 		mode.explicitTx = true
 		rows, err = c.query(ctx, mode, req.sql, req.args)
+	}
+	if timed && err == nil {
+		b.clock.takeTime(bound, rows)
 	}
 	switch pgsql.State(err) {
 	case pgsql.StateReadOnly:

@@ -11,17 +11,22 @@ import (
 
 // functionRevision is the revision that extend_v1 states. Unlike [SchemaVersion], it can
 // rise without locking out older clients.
-const functionRevision = 2
+const functionRevision = 3
+
+// safeRevision is the first revision that excludes a second holder while the clock runs evenly.
+const safeRevision = 2
 
 const (
 	outdatedRisk = "the functions are outdated: in table mode, a delayed renewal of an older client can shorten its lease, " +
 		"so that the lock gets a second holder"
+	clockRisk   = "the functions are outdated: in table mode, a forward step of the server's clock expires locks early"
 	refreshHint = "as the owner of the tables, " + applyHint + "; locks stay held, and older clients keep working"
 )
 
 // revisionState is what a schema of the current version lacks.
 type revisionState struct {
 	oldFunctions, missingIndexes bool
+	unsafeFunctions              bool // they are older than safeRevision
 	owned                        bool // by the current role
 }
 
@@ -31,13 +36,16 @@ func (o *Options) checkRevision(ctx context.Context, query pgsql.Querier) (revis
 		(SELECT substring(lower(prosrc) FROM 'revision +constant +int[^0-9]+([0-9]+)') FROM pg_proc WHERE oid = to_regprocedure(`+extend+`)),
 		to_regclass(`+pgsql.Literal(o.name("holds_key_expires"))+`) IS NULL, pg_has_role(relowner, 'USAGE')
 		FROM pg_class WHERE oid = to_regclass(`+pgsql.Literal(o.name("meta"))+`)`))
-	r := revisionState{oldFunctions: row.Int() < functionRevision, missingIndexes: row.Bool(), owned: row.Bool()}
+	revision := row.Int()
+	r := revisionState{missingIndexes: row.Bool(), owned: row.Bool()}
+	r.oldFunctions = revision < functionRevision
+	r.unsafeFunctions = revision < safeRevision
 	return r, row.Err
 }
 
 func (o *Options) warnIfOutdated(ctx context.Context, query pgsql.Querier) error {
 	r, err := o.checkRevision(ctx, query)
-	if err == nil && r.oldFunctions {
+	if err == nil && r.unsafeFunctions {
 		slog.WarnContext(ctx, "pglock: "+outdatedRisk, "schema", o.Schema, "prefix", o.Prefix, "fix", refreshHint)
 	}
 	return err

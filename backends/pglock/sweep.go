@@ -2,7 +2,6 @@ package pglock
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
@@ -35,12 +34,9 @@ func (b *backend) sweep() {
 		return
 	}
 	defer b.sweeping.Store(false)
-	// The statement's snapshot predates the deletion, so it finds the oldest row before it.
-	statement := fmt.Sprintf("SELECT %s, (SELECT min(stays) FROM %s) FROM %s(%d)",
-		pgsql.ClockSQL, b.opts.name("keys"), b.opts.name("sweep_v1"), sweepPortion)
 	for previous := int64(0); ; {
 		ctx, cancel := context.WithTimeout(b.tasks.Context(), sweepInterval)
-		row := pgsql.One(b.queryText(ctx, statement))
+		row := pgsql.One(b.exec(ctx, request{sql: b.st.sweep, args: []string{pgsql.Int(sweepPortion)}}))
 		cancel()
 		now, oldest := row.Int(), row.Int()
 		if row.Err != nil || oldest == 0 || oldest > now+sweepHorizon.Microseconds() {

@@ -10,6 +10,7 @@ import (
 	"github.com/go-dlm/dlm/internal/backend/events"
 	"github.com/go-dlm/dlm/internal/backend/gate"
 	"github.com/go-dlm/dlm/internal/backend/lockrules"
+	"github.com/go-dlm/dlm/internal/backend/serverclock"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
@@ -38,6 +39,7 @@ type Backend struct {
 	hub    events.Hub
 	tokens tokenSource
 	gate   gate.Gate
+	clock  serverclock.Clock
 	// readTime and writeTime are the durations of the last successful requests.
 	readTime, writeTime atomic.Int64
 
@@ -67,6 +69,7 @@ func New(store Store, opts Options) (*Backend, error) {
 	return &Backend{
 		store: store, opts: opts, name: storeerr.Package(opts.Name), id: newID(), start: time.Now(),
 		life: lockrules.TicketLife(opts.LivenessWindow), tasks: task.NewGroup(), sweeps: task.NewGroup(),
+		clock:  serverclock.Clock{Backend: opts.Name, Slack: opts.ClockResolution + opts.ClockSkew},
 		tokens: tokenSource{turn: make(chan struct{}, 1), overdue: make(chan struct{}, 1)},
 		gate:   gate.Gate{Width: gateWidth}, keys: make(map[string]*key),
 	}, nil

@@ -3,6 +3,7 @@ package cas
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/go-dlm/dlm/internal/backend/task"
@@ -96,6 +97,9 @@ func (b *Backend) abandoned(rec Record, asOf time.Time) bool {
 		asOf = rec.Now
 	}
 	b.stamp(&s, rec.Written)
+	if slices.ContainsFunc(s.Grants, func(e entry) bool { return b.spared(e) > 0 }) {
+		return false
+	}
 	return s.allEnded(func(t timer, extra time.Duration) bool {
 		return !b.opts.IgnoreStoreClock && t.Due != 0 && time.Unix(0, t.Due).Add(extra+b.opts.ClockSkew).Before(asOf)
 	})

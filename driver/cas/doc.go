@@ -14,8 +14,8 @@
 //
 // A record stores how long each lease has left, and a client counts that time on its
 // monotonic clock. A process that has not read the record before takes its age from the
-// store's clock, so a forward step of that clock can end a lease early; see
-// [Options.IgnoreStoreClock].
+// store's clock, and allows for the forward steps of that clock since its first request. An
+// earlier step can end a lease early; see [Options.IgnoreStoreClock].
 //
 // Waiters write to the holder's record. They write less often the longer the queue is,
 // and all pause while a renewal is overdue, so they cannot cost the holder its lock.

@@ -69,7 +69,7 @@ func TestStepOfTheStoreClockEndsNoLeaseEarly(t *testing.T) {
 	t.Parallel()
 	const ttl = 10 * time.Second
 	for _, step := range []time.Duration{time.Hour, -time.Hour} {
-		for _, reader := range []string{"saw the lease", "saw the lease before its renewal", "ignores the clock"} {
+		for _, reader := range []string{"saw the lease", "saw the lease before its renewal", "saw another key", "ignores the clock"} {
 			t.Run(fmt.Sprint(step, "/", reader), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					s := newServer()
@@ -83,6 +83,8 @@ func TestStepOfTheStoreClockEndsNoLeaseEarly(t *testing.T) {
 						}
 					} else if reader == "saw the lease" {
 						isFree(t, b)
+					} else if reader == "saw another key" {
+						acquire(t, b, "other", "b", ttl)
 					}
 					s.locked(func() { s.offset = step })
 					for _, wait := range []time.Duration{0, ttl - 1} {

@@ -59,9 +59,13 @@ func (b *Backend) List(ctx context.Context, prefix, after string, limit int) (li
 // scan passes the records of keys to visit, in order and by pages, until it returns false.
 func (b *Backend) scan(ctx context.Context, prefix, after string, size int, visit func([]Record) bool) error {
 	for {
+		bound := b.clock.Bound()
 		page, err := b.store.List(ctx, prefix, after, size)
 		if err != nil {
 			return err
+		}
+		if len(page) > 0 {
+			b.observeClock(bound, page[0])
 		}
 		slices.SortFunc(page, func(a, b Record) int { return strings.Compare(a.Key, b.Key) })
 		if !visit(page) || len(page) != size {

@@ -18,10 +18,12 @@ type view struct {
 // read returns the latest view of a key. previous is an earlier one, or nil.
 func (b *Backend) read(ctx context.Context, key string, previous *view) (*view, error) {
 	asked := b.now()
+	bound := b.clock.Bound()
 	rec, err := b.store.Get(ctx, key)
 	if err != nil {
 		return nil, err
 	}
+	b.observeClock(bound, rec)
 	rec.Key = key
 	b.readTime.Store(int64(b.now() - asked))
 	return b.newView(rec, asked, previous)
@@ -58,6 +60,14 @@ func (b *Backend) newView(rec Record, asked time.Duration, previous *view) (_ *v
 				byStore = max(byStore, previous.asked+t.Left)
 			}
 			t.deadline = min(t.deadline, byStore)
+		}
+	}
+	for i := range v.Grants {
+		e := &v.Grants[i]
+		_, timed := known[e.Serial]
+		left := b.spared(*e)
+		if !timed && left > 0 {
+			e.deadline = max(e.deadline, v.seen+left)
 		}
 	}
 	return v, nil

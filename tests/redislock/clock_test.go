@@ -18,7 +18,8 @@ import (
 )
 
 // scriptClock is a client hook that gives scripts a clock which only the test moves.
-// The server never sees the original scripts, so every call falls back to EVAL.
+// The server never sees the original scripts, so every call falls back to EVAL. The hook
+// removes the client's bound on the clock, by which each move would be a step.
 type scriptClock struct {
 	strictKeys
 	micros atomic.Int64
@@ -32,6 +33,7 @@ func (c *scriptClock) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.
 			if cmd.Name() == "eval" {
 				source := strings.ReplaceAll(cmd.Args()[1].(string), "redis.call('TIME')", now)
 				cmd.Args()[1] = strings.ReplaceAll(source, "call('TIME')", now)
+				cmd.Args()[len(cmd.Args())-1] = ""
 			}
 		}
 		return next(ctx, cmds)
@@ -104,4 +106,55 @@ func TestExactQuarantine(t *testing.T) {
 		clock.advance(step)
 	}
 	mustAcquire(t, q, req)
+}
+
+// delayHook holds back pipelines until it is opened.
+type delayHook struct {
+	strictKeys
+	held, open chan struct{}
+}
+
+func (h *delayHook) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
+	return func(ctx context.Context, cmds []redis.Cmder) error {
+		if ctx.Value(h) != nil {
+			select {
+			case h.held <- struct{}{}:
+			case <-h.open:
+			}
+			<-h.open
+		}
+		return next(ctx, cmds)
+	}
+}
+
+// By its bound on the clock, a renewal that was held up looks like one after a forward step.
+// It must not bring back a lease whose holder has given up.
+func TestLateRenewalRevivesNothing(t *testing.T) {
+	t.Parallel()
+	nodes := servers.StartMasters(t, 1, nil)
+	hook := &delayHook{held: make(chan struct{}), open: make(chan struct{})}
+	clients := clientsOf(t, nodes, redis.Options{})
+	clients[0].AddHook(hook)
+	b := openBackend(t, clients)
+	// The server must know the script, or else the renewal would be sent again with a new bound.
+	b.Extend(t.Context(), []driver.Renewal{{Lease: mustAcquire(t, b, request("other", "a", time.Minute))}})
+	lease := mustAcquire(t, b, request("k", "a", time.Second))
+	lease.TTL = time.Hour
+	batch := []driver.Renewal{{Lease: lease}}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		b.Extend(context.WithValue(t.Context(), hook, true), batch)
+	}()
+	<-hook.held
+	servers.Until(t, "the lease expires", func() bool {
+		info, err := b.Inspect(t.Context(), "k")
+		return err == nil && len(info.Holders) == 0
+	})
+	close(hook.open)
+	<-done
+	if !errors.Is(batch[0].Err, driver.ErrLost) {
+		t.Errorf("the renewal returned %v, want ErrLost", batch[0].Err)
+	}
+	mustAcquire(t, b, request("k", "b", time.Minute))
 }

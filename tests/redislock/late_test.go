@@ -395,8 +395,14 @@ func TestQuorumBeginsThoughGivenUp(t *testing.T) {
 	}
 }
 
-// luaSource concatenates Lua files. Those of an internal package are named PACKAGE/FILE.
+// luaSource makes a script of Lua files. It takes no bound on the clock, and does not return the time.
 func luaSource(t *testing.T, names ...string) string {
+	t.Helper()
+	return strings.Replace(luaFiles(t, "server/clock"), "table.remove(ARGV)", "''", 1) + luaFiles(t, names...)
+}
+
+// luaFiles concatenates Lua files. Those of an internal package are named PACKAGE/FILE.
+func luaFiles(t *testing.T, names ...string) string {
 	t.Helper()
 	var source strings.Builder
 	for _, name := range names {

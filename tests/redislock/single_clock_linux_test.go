@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"os/exec"
 	"sync"
 	"testing"
 	"time"
@@ -15,37 +13,16 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/redislock"
 	"github.com/go-dlm/dlm/driver"
-	"github.com/go-dlm/dlm/tests/chaos/clock"
+	testrig "github.com/go-dlm/dlm/tests/rig"
 	"github.com/go-dlm/dlm/tests/servers"
 )
-
-// onClock attaches the servers of one test to a clock.
-type onClock struct {
-	*testing.T
-	wall *clock.Clock
-}
-
-func (c onClock) PrepareServer(cmd *exec.Cmd, _ []int) error {
-	c.wall.Attach(cmd)
-	return nil
-}
 
 // startOnClock starts a server whose wall clock the test sets.
 func startOnClock(t *testing.T) (r *rig, set func(offset time.Duration)) {
 	t.Helper()
-	if _, err := exec.LookPath("gcc"); err != nil {
-		servers.Missing(t, "a server's clock cannot be set without a C compiler: install gcc")
-	}
-	dir := t.TempDir()
-	if err := clock.Install(dir); err != nil {
-		t.Fatal(err)
-	}
-	wall, err := clock.New(dir, os.Getuid())
-	if err != nil {
-		t.Fatal(err)
-	}
+	wall := testrig.NewSteppedClock(t)
 	// jemalloc's background thread would spin while the clock is behind the kernel's.
-	r = rigOn(t, servers.StartRedis(onClock{t, wall}, &servers.RedisConfig{Args: []string{"--jemalloc-bg-thread", "no"}}))
+	r = rigOn(t, servers.StartRedis(wall, &servers.RedisConfig{Args: []string{"--jemalloc-bg-thread", "no"}}))
 	var current time.Duration
 	return r, func(offset time.Duration) {
 		t.Helper()
@@ -121,8 +98,9 @@ func TestSingleClockSet(t *testing.T) {
 				return err == nil && len(info.Holders) == 0
 			})
 		}
-		if tt.offset > 0 || tt.name == "to now" {
-			// The server takes it for expired: that is told at once.
+		// The last step is forward too, but the record is kept until the clock has reached its token.
+		if tt.offset > 0 {
+			// The server has deleted the record: that is told at once.
 			if lost := r.lossOf(kept); lost.Reason == dlm.ReasonExpired {
 				t.Errorf("%s: lost by %s", tt.name, lost.Reason)
 			}

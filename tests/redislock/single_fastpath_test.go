@@ -28,7 +28,7 @@ var (
 // general removes the fast path from a script.
 func general(t *testing.T, text string) string {
 	t.Helper()
-	return strings.NewReplacer(luaSource(t, "acquire_free"), "", luaSource(t, "release_free"), "").Replace(text)
+	return strings.NewReplacer(luaFiles(t, "acquire_free"), "", luaFiles(t, "release_free"), "").Replace(text)
 }
 
 // timed makes a script that reads the clock of the test, and lists what it would

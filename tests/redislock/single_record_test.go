@@ -649,11 +649,11 @@ func TestSingleShortAmongLong(t *testing.T) {
 // result takes no request ID.
 func source(t *testing.T, admin *redis.Client, parts ...string) string {
 	t.Helper()
-	text := luaSource(t, parts...)
+	text := luaFiles(t, "server/clock") + "local function main()\n" + luaFiles(t, parts...) + "end\n" + luaFiles(t, "server/clock_reply")
 	if known, err := admin.ScriptExists(t.Context(), fmt.Sprintf("%x", sha1.Sum([]byte(text)))).Result(); err != nil || !known[0] {
 		t.Fatalf("the server does not know a script of these parts: %v, %v", known, err)
 	}
-	return strings.Replace(text, luaSource(t, "server/cancellable"), "", 1)
+	return strings.Replace(luaSource(t, parts...), luaFiles(t, "server/cancellable"), "", 1)
 }
 
 // A script sees the keys as of when it began, but PEXPIRE goes by the clock. So a

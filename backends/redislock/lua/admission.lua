@@ -20,7 +20,7 @@ local function limitInForce(lock, owner)
 end
 
 local function held(lock, position, ticket)
-  local g = firstGrant(lock) or {owner = '', token = 0, expires = now}
-  return {paused and 3 or 0, g.owner, g.token, g.expires - now, position, ticket}
+  local g = firstGrant(lock) or {owner = '', token = 0, expires = 0}
+  return {paused and 3 or 0, g.owner, g.token, remaining(g.expires, g.ttl), position, ticket}
 end
 

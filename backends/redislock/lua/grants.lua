@@ -69,13 +69,18 @@ end
 -- shows that the clock was set back or that the record is damaged.
 local function expireHolders(lock)
   for _, owner in ipairs(call('ZRANGEBYSCORE', lock.holders, '-inf', decimal(now))) do
-    removeGrant(lock, owner)
+    local g = findGrant(lock, owner)
+    if not g or remaining(g.expires, g.ttl) == 0 then removeGrant(lock, owner) end
   end
   local first = firstGrant(lock)
   if first and first.expires <= now + first.ttl then return end
   for _, owner in ipairs(call('ZRANGE', lock.holders, 0, -1)) do
     local g = findGrant(lock, owner)
-    if g then renew(lock, g, 0) else removeGrant(lock, owner) end
+    if not g then
+      removeGrant(lock, owner)
+    elseif g.expires > now then
+      renew(lock, g, 0)
+    end
   end
   clearKindIfEmpty(lock)
 end
@@ -89,7 +94,7 @@ local function read(key)
     local fields = call('HMGET', key, 'q', 'm')
     lock.queued, lock.kind = fields[1], fields[2]
   end
-  if expires > now then
+  if remaining(expires, ttl) > 0 then
     lock.sole = {owner = owner, token = token, kind = 'x1', ttl = ttl, since = since, channel = channel, expires = expires}
   end
   return lock
@@ -112,8 +117,8 @@ local function save(lock, result)
   if not lock.changed then return result end
   lock.changed = false
   local g, parts = lock.sole, lock.queued and 1 or false
-  local latest = g and g.expires or lock.kind and call('ZRANGE', lock.holders, -1, -1, 'WITHSCORES')[2] or now
-  local lease = math.ceil((latest - now) / 1000)
+  local ends = g and g.expires or lock.kind and call('ZRANGE', lock.holders, -1, -1, 'WITHSCORES')[2] or now
+  local lease = math.ceil(math.max(ends - now, 0) / 1000)
   if lock.kind then
     parts = lock.queued and 2 or true
     expire(lock.holders, math.abs(lock.retention) + lease)

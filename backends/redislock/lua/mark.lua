@@ -7,10 +7,13 @@ local function numberAfter(last, mark)
   local packed, highest, keptUntil = call('HGET', mark, 'h'), 0, 0
   if packed then highest, keptUntil = unpack(packed) end
   local number = math.max(last + 1, highest + 1, now)
-  local outdated = keptUntil < number + day
-  if outdated then keptUntil = number + day * 1.125 end
   call('HSET', mark, 'h', pack(number, keptUntil))
-  if outdated then expire(mark, (keptUntil - now) / 1000) end
+  if keptUntil < number + day then
+    -- The new expiry is recorded only once the server has accepted it.
+    keptUntil = number + day * 1.125
+    expire(mark, (keptUntil - now) / 1000)
+    call('HSET', mark, 'h', pack(number, keptUntil))
+  end
   return number
 end
 

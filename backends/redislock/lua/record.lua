@@ -23,11 +23,11 @@
 --
 -- Times are in microseconds on the server's clock, except that retention is in
 -- milliseconds. After the clock is set back, an expiry is cut to now plus its TTL.
--- The stored TTL is therefore that of the renewal which set the expiry.
+-- The stored TTL is therefore that of the renewal which set the expiry. After the clock is
+-- set forward, a grant can outlast its expiry; see remaining in server/lua/clock.lua.
 local call, pack, unpack = redis.call, cmsgpack.pack, cmsgpack.unpack
-local time = call('TIME')
-local now = time[1] * 1000000 + time[2]
 local day = 24 * 3600 * 1000000
+local stepMargin = 30000 -- milliseconds, as much as any other retention
 local paused = false -- see pause.lua
 
 -- Returns the values of field h.
@@ -67,16 +67,23 @@ local function writeHeader(key, retention, lease, last, expires, keptUntil, part
   end
   -- Older releases do not read the mark, so they need the record until the clock catches up.
   if retention < -1 and last > now then ttl = ttl + math.min(last - now, day) / 1000 end
+  -- Redis deletes the record by its wall clock, so a held one needs a margin for a forward step.
+  if retention == -1 and (expires ~= 0 or parts) then ttl = ttl + stepMargin end
 
   local left, queued = (math.abs(keptUntil) - now) / 1000, parts == 1 or parts == 2
   local excessive = left > ttl + math.max(ttl, 45000) and not queued -- a ticket may need longer
   local outdated = not protected and (left < ttl or excessive or transient ~= (keptUntil < 0))
-  if outdated then
-    ttl = math.ceil(math.max(ttl * 1.125, queued and left or 0))
-    keptUntil = (now + ttl * 1000) * (transient and -1 or 1)
+  if not outdated then
+    call('HSET', key, 'h', pack(last, expires, keptUntil, parts, ...))
+    return keptUntil
   end
+  ttl = math.ceil(math.max(ttl * 1.125, queued and left or 0))
+  local newKeptUntil = (now + ttl * 1000) * (transient and -1 or 1)
+  call('HSET', key, 'h', pack(last, expires, newKeptUntil, parts, ...))
+  local ok, err = pcall(expire, key, ttl)
+  if ok then return newKeptUntil end
+  -- Redis does not roll back. Later calls would trust an expiry that the record does not have.
   call('HSET', key, 'h', pack(last, expires, keptUntil, parts, ...))
-  if outdated then expire(key, ttl) end
-  return keptUntil
+  error(err, 0)
 end
 

@@ -12,6 +12,7 @@ DECLARE
 	have    int;
 	fresh   boolean := false;
 	blocked boolean := false;
+	c       bigint[] := string_to_array(current_setting('dlm_clock.bound', true), ',');
 	circle  bytea;
 BEGIN
 	LOOP
@@ -150,10 +151,16 @@ BEGIN
 		IF k.owner IS NOT NULL THEN
 			holder := k.owner;
 			number := k.token;
-			remaining := k.expires - t;
+			h.expires := k.expires;
+			h.ttl := k.ttl;
 		ELSIF k.many THEN
-			SELECT x.owner, x.token, x.expires - t INTO holder, number, remaining
-			FROM dlm.holds x WHERE x.key = p_key ORDER BY x.expires LIMIT 1;
+			SELECT * INTO h FROM dlm.holds x WHERE x.key = p_key ORDER BY x.expires LIMIT 1;
+			holder := h.owner;
+			number := h.token;
+		END IF;
+		remaining := h.expires - t;
+		IF remaining <= 0 THEN
+			remaining := least(h.ttl, h.expires - least(t, c[1], CASE WHEN h.ttl > c[3] THEN c[2] END));
 		END IF;
 	END IF;
 	PERFORM dlm.save_v1(before, k, t, p_kept);
@@ -221,7 +228,7 @@ BEGIN
 				END IF;
 				RETURN;
 			END IF;
-		ELSIF NOT k.waiting AND NOT k.many AND (k.owner IS NULL OR k.expires <= t) THEN
+		ELSIF NOT k.waiting AND NOT k.many AND k.owner IS NULL THEN
 			status := 1;
 			number := dlm.number_v1(k.last, t);
 			UPDATE dlm.keys x SET

@@ -42,12 +42,14 @@ BEGIN
 		status := 1;
 		IF k.owner = r.owner THEN
 			mine := mine || r.n;
-			ends := least(ends, k.expires);
+			IF k.expires > t THEN -- or else only the client's bound keeps it, and that does not advance
+				ends := least(ends, k.expires);
+			END IF;
 		ELSIF k.owner IS NOT NULL THEN
 			status := 2;
 			number := k.token;
 			holder := k.owner;
-			remaining := k.expires - t;
+			remaining := greatest(k.expires - t, 0);
 		ELSIF k.many THEN
 			IF EXISTS (SELECT FROM dlm.holds x WHERE x.key = r.key AND x.owner = r.owner) THEN
 				status := 4;
@@ -56,7 +58,7 @@ BEGIN
 				number := k.permits;
 			ELSE
 				status := 2;
-				SELECT x.owner, x.token, x.expires - t INTO holder, number, remaining
+				SELECT x.owner, x.token, greatest(x.expires - t, 0) INTO holder, number, remaining
 				FROM dlm.holds x WHERE x.key = r.key ORDER BY x.expires LIMIT 1;
 			END IF;
 		ELSIF k.waiting THEN

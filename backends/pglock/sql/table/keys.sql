@@ -29,17 +29,19 @@ $$;
 -- older function body changes only k.last, and so invalidates it.
 CREATE OR REPLACE FUNCTION dlm.open_v1(INOUT k dlm.keys, t bigint) LANGUAGE plpgsql AS $$
 DECLARE
+	c       bigint[] := string_to_array(current_setting('dlm_clock.bound', true), ',');
 	expired bigint;
 BEGIN
 	IF k.owner IS NOT NULL THEN
-		IF k.expires <= t THEN
+		IF k.expires <= least(t, c[1], CASE WHEN k.ttl > c[3] THEN c[2] END) THEN
 			k.owner := NULL;
 		ELSIF k.expires - t > k.ttl THEN
 			k.expires := t + k.ttl;
 		END IF;
 	END IF;
 	IF k.many THEN
-		DELETE FROM dlm.holds h WHERE h.key = k.key AND h.expires <= t;
+		DELETE FROM dlm.holds h
+		WHERE h.key = k.key AND h.expires <= t AND h.expires <= least(t, c[1], CASE WHEN h.ttl > c[3] THEN c[2] END);
 		GET DIAGNOSTICS expired = ROW_COUNT;
 		IF expired > 0 THEN
 			k.token := k.token - expired;
@@ -79,6 +81,7 @@ END $$;
 CREATE OR REPLACE FUNCTION dlm.sweep_v1(portion int) RETURNS void
 LANGUAGE plpgsql SET enable_seqscan = off AS $$
 DECLARE
+	c bigint[] := string_to_array(current_setting('dlm_clock.bound', true), ',');
 	t bigint := (date_part('epoch', clock_timestamp()) * 1000000)::bigint;
 BEGIN
 	BEGIN
@@ -90,7 +93,8 @@ BEGIN
 		SELECT s.ctid FROM dlm.tickets s WHERE s.dies <= t ORDER BY s.dies LIMIT portion FOR UPDATE SKIP LOCKED));
 	-- After a second, no cached number of holders includes an expired row.
 	DELETE FROM dlm.holds WHERE ctid = ANY (ARRAY(
-		SELECT h.ctid FROM dlm.holds h WHERE h.expires <= t - 1000000 ORDER BY h.expires LIMIT portion FOR UPDATE SKIP LOCKED));
+		SELECT h.ctid FROM dlm.holds h WHERE h.expires <= t - 1000000 AND h.expires <= least(t, c[1], CASE WHEN h.ttl > c[3] THEN c[2] END)
+		ORDER BY h.expires LIMIT portion FOR UPDATE SKIP LOCKED));
 	IF NOT EXISTS (SELECT FROM dlm.keys k WHERE k.stays <= t) THEN
 		RETURN;
 	END IF;
@@ -99,7 +103,8 @@ BEGIN
 		WITH gone AS (
 			DELETE FROM dlm.keys WHERE key = ANY (ARRAY(
 				SELECT k.key FROM dlm.keys k
-				WHERE k.stays <= t AND NOT EXISTS (SELECT FROM dlm.tickets s WHERE s.key = k.key)
+				WHERE k.stays <= t AND (k.owner IS NULL OR k.expires <= least(t, c[1], CASE WHEN k.ttl > c[3] THEN c[2] END))
+					AND NOT EXISTS (SELECT FROM dlm.tickets s WHERE s.key = k.key)
 					AND NOT EXISTS (SELECT FROM dlm.holds h WHERE h.key = k.key)
 				ORDER BY k.stays LIMIT portion FOR UPDATE OF k SKIP LOCKED))
 			RETURNING last)

@@ -126,13 +126,13 @@ BEGIN
 	t := (date_part('epoch', clock_timestamp()) * 1000000)::bigint;
 	k := dlm.open_v1(k, t);
 	IF k.owner IS NOT NULL AND (p_token = 0 OR k.token = p_token) THEN
-		RETURN QUERY SELECT k.owner, k.token, 0, k.ttl, t - k.since, k.expires - t;
+		RETURN QUERY SELECT k.owner, k.token, 0, k.ttl, t - k.since, greatest(k.expires - t, 0);
 		PERFORM dlm.tell_v1(k.manager, 'l', 0, k.token, k.ttl, 0, k.owner, p_key);
 		k.owner := NULL;
 	END IF;
 	IF k.many THEN
 		FOR h IN SELECT * FROM dlm.holds x WHERE x.key = p_key AND (p_token = 0 OR x.token = p_token) ORDER BY x.token LOOP
-			RETURN QUERY SELECT h.owner, h.token, k.mode::int, h.ttl, t - h.since, h.expires - t;
+			RETURN QUERY SELECT h.owner, h.token, k.mode::int, h.ttl, t - h.since, greatest(h.expires - t, 0);
 			PERFORM dlm.tell_v1(h.manager, 'l', 0, h.token, h.ttl, k.mode, h.owner, p_key);
 			DELETE FROM dlm.holds x WHERE x.key = p_key AND x.owner = h.owner;
 			k.token := k.token - FOUND::int;

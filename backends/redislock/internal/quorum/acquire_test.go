@@ -18,7 +18,7 @@ import (
 )
 
 // fakeNode is a client hook that handles scripts in place of a server. Only votes have
-// seventeen arguments; all other scripts succeed.
+// eighteen arguments; all other scripts succeed.
 type fakeNode struct {
 	vote   func() ([]any, error)
 	others atomic.Int64
@@ -32,12 +32,12 @@ func (f *fakeNode) ProcessPipelineHook(redis.ProcessPipelineHook) redis.ProcessP
 	return func(_ context.Context, cmds []redis.Cmder) error {
 		for _, cmd := range cmds {
 			reply, err := []any{int64(server.StatusOK)}, error(nil)
-			if len(cmd.Args()) == 17 {
+			if len(cmd.Args()) == 18 {
 				reply, err = f.vote()
 			} else {
 				f.others.Add(1)
 			}
-			cmd.(interface{ SetVal(any) }).SetVal(reply)
+			cmd.(interface{ SetVal(any) }).SetVal([]any{time.Now().UnixMicro(), reply})
 			cmd.SetErr(err)
 		}
 		return nil

@@ -13,6 +13,7 @@ import (
 
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/listing"
+	"github.com/go-dlm/dlm/internal/backend/serverclock"
 	"github.com/go-dlm/dlm/internal/redisclient"
 )
 
@@ -54,7 +55,7 @@ func (c *Conn) scanCluster(ctx context.Context, pattern string) ([]string, error
 	names, errs := make([][]string, len(nodes)), make([]error, len(nodes))
 	var wg sync.WaitGroup
 	for i, node := range nodes {
-		wg.Go(func() { names[i], errs[i] = scanInUse(ctx, node, pattern) })
+		wg.Go(func() { names[i], errs[i] = scanInUse(ctx, node, c.clockOf(target{node: node}), pattern) })
 	}
 	wg.Wait()
 	return slices.Concat(names...), cmp.Or(errs...)
@@ -66,7 +67,7 @@ func (c *Conn) scanAddress(ctx context.Context, pattern string) ([]string, error
 		return nil, err
 	}
 	if t.Layout != redisclient.Sharded {
-		return scanInUse(ctx, c.client, pattern, c.Prefix+"{"+ProbeTag+"}")
+		return scanInUse(ctx, c.client, &c.clock, pattern, c.Prefix+"{"+ProbeTag+"}")
 	}
 	if err := c.checkScanFinds(ctx, t.Keys); err != nil {
 		return nil, err
@@ -93,13 +94,14 @@ func (c *Conn) checkScanFinds(ctx context.Context, keys []string) error {
 
 // scanInUse returns the matching names on one server, without most free records. A proxy
 // needs a key to route the script.
-func scanInUse(ctx context.Context, node redis.Cmdable, pattern string, routingKey ...string) ([]string, error) {
+func scanInUse(ctx context.Context, node redis.Cmdable, clock *serverclock.Clock, pattern string, routingKey ...string) ([]string, error) {
 	names, err := await(ctx, func() (names []string, _ error) {
 		for cursor := "0"; ; {
-			value, err := node.Eval(ctx, scanScript.source, routingKey, cursor, pattern).Result()
+			value, err := node.Eval(ctx, scanScript.source, routingKey, cursor, pattern, clock.Bound().String()).Result()
 			if err != nil {
 				return nil, err
 			}
+			value, _, _ = splitTime(value)
 			reply := NewReply(value)
 			cursor = reply.Text()
 			for page := reply.List(); page.Len() > 0; {

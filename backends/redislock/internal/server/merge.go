@@ -11,8 +11,8 @@ import (
 // The prelude is a part of the script that then runs only once. A cancellable script
 // must return a grant as an integer, and any other script a status.
 func (s *Script) Mergeable(prelude *Script) *Script {
-	body := strings.Replace(s.source, prelude.source, "", 1)
-	s.merged = newScript(prelude.source+"local function run(KEYS, ARGV)\n"+body+"end\n"+NewScript(lua, "merge").source, false)
+	body := strings.Replace(s.body, prelude.body, "", 1)
+	s.merged = newScript(prelude.body+"local function run(KEYS, ARGV)\n"+body+"end\n"+readLua(lua, "merge"), false)
 	return s
 }
 

@@ -63,12 +63,15 @@ func (c *Conn) runPipeline(ctx context.Context, batch []*request, withSource boo
 	if watchTerm {
 		before = add("info", "stats")
 	}
+	clock := c.clockOf(batch[0].target)
+	bound := clock.Bound()
+	boundArg := any(bound.String())
 	commands, readBacks := make([]command, len(batch)), make([][]command, len(batch))
 	for i, r := range batch {
 		if direct && r.asking {
 			add("asking")
 		}
-		commands[i] = add(r.commandArgs(withSource)...)
+		commands[i] = add(r.commandArgs(withSource, boundArg)...)
 		if c.Cluster == nil {
 			for _, args := range r.readBacks() {
 				readBacks[i] = append(readBacks[i], add(args...))
@@ -96,6 +99,10 @@ func (c *Conn) runPipeline(ctx context.Context, batch []*request, withSource boo
 		value, cmdErr := commands[i].Result()
 		if value == nil {
 			cmdErr = cmp.Or(cmdErr, err) // the pipeline failed before this command
+		}
+		value, now, timed := splitTime(value)
+		if timed && !r.unknownNode { // the cluster client may have sent that to another node
+			clock.Observe(bound, now)
 		}
 		r.reply = NewReply(value)
 		r.err = cmp.Or(cmdErr, r.appendReadBacks(readBacks[i]))
@@ -133,8 +140,8 @@ func execute(ctx context.Context, pipe redis.Pipeliner) (err error) {
 	return err
 }
 
-func (r *request) commandArgs(withSource bool) []any {
-	args := append(make([]any, 0, 5+len(r.Keys)+len(r.Args)), "evalsha", r.Script.sha, len(r.Keys))
+func (r *request) commandArgs(withSource bool, bound any) []any {
+	args := append(make([]any, 0, 6+len(r.Keys)+len(r.Args)), "evalsha", r.Script.sha, len(r.Keys))
 	if withSource {
 		args[0], args[1] = "eval", r.Script.source
 	}
@@ -145,7 +152,7 @@ func (r *request) commandArgs(withSource bool) []any {
 		args[2] = len(r.Keys) + 1
 		args = append(args, r.Keys[0]+cancelledSuffix, r.id)
 	}
-	return append(args, r.Args...)
+	return append(append(args, r.Args...), bound)
 }
 
 // waitError returns why a WAIT command did not confirm enough replicas, or nil.

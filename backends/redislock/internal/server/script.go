@@ -15,18 +15,24 @@ var lua embed.FS
 
 var (
 	cancelScript = NewScript(lua, "cancel")
-	probeScript  = NewScript(lua, "probe")
+	// probeScript lacks the clock's code, because it must also run if TIME is denied.
+	probeScript = scriptOf(readLua(lua, "probe"))
 )
 
 // Script is a Lua program that the server caches under its SHA-1.
 type Script struct {
-	source, sha string
+	body        string
+	source, sha string // of the body with the clock's code around it
 	cancellable bool
 	merged      *Script // nil unless the script is mergeable
 }
 
 // NewScript concatenates the files lua/PART.lua. It panics if one is missing.
 func NewScript(files embed.FS, parts ...string) *Script {
+	return newScript(readLua(files, parts...), false)
+}
+
+func readLua(files embed.FS, parts ...string) string {
 	var source strings.Builder
 	for _, part := range parts {
 		text, err := files.ReadFile("lua/" + part + ".lua")
@@ -35,17 +41,23 @@ func NewScript(files embed.FS, parts ...string) *Script {
 		}
 		source.Write(text)
 	}
-	return newScript(source.String(), false)
+	return source.String()
 }
 
 // Cancellable returns the script with a check for cancelled requests before it. Every
 // script that can create a grant or a ticket needs it.
 func (s *Script) Cancellable() *Script {
-	return newScript(NewScript(lua, "cancellable").source+s.source, true)
+	return newScript(readLua(lua, "cancellable")+s.body, true)
 }
 
-func newScript(source string, cancellable bool) *Script {
-	return &Script{source: source, sha: fmt.Sprintf("%x", sha1.Sum([]byte(source))), cancellable: cancellable}
+func newScript(body string, cancellable bool) *Script {
+	s := scriptOf(readLua(lua, "clock") + "local function main()\n" + body + "end\n" + readLua(lua, "clock_reply"))
+	s.body, s.cancellable = body, cancellable
+	return s
+}
+
+func scriptOf(source string) *Script {
+	return &Script{source: source, sha: fmt.Sprintf("%x", sha1.Sum([]byte(source)))}
 }
 
 // Micros converts a script argument. It rounds up, so that no lease is shorter than promised.

@@ -41,4 +41,4 @@ if lifetime > 0 then
   position = (call('ZRANK', queue, owner) or 0) + 1
 end
 if not lock.owner then return {0, now, 0, '', 0, position, ticket, queued} end
-return {0, now, lock.token, lock.owner, lock.expires - now, position, ticket, queued}
+return {0, now, lock.token, lock.owner, remaining(lock.expires, lock.ttl), position, ticket, queued}

@@ -32,7 +32,7 @@ local function quarantineLeft(quarantine)
     local updated = decimal(since) .. ' ' .. (current or run or '') .. ' ' .. fingerprint
     if updated ~= text then call('SET', marker, updated) end
   end
-  return since == 0 and 0 or math.max(0, since + quarantine - now)
+  return since == 0 and 0 or remaining(since + quarantine, quarantine)
 end
 
 -- Starts the quarantine outside a vote, so that it is over as early as possible. A

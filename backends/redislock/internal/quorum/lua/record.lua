@@ -7,7 +7,8 @@
 --
 -- Times are in microseconds on the node's clock, except that retention is in
 -- milliseconds. After the clock is set back, an expiry is cut to now plus its TTL.
--- The stored TTL is therefore that of the renewal which set the expiry.
+-- The stored TTL is therefore that of the renewal which set the expiry. After the clock is
+-- set forward, a grant can outlast its expiry; see remaining in server/lua/clock.lua.
 --
 -- The last two KEYS belong to the node: its marker (see marker.lua) and the hash of its
 -- high-water marks. A mark is the largest token of all locks whose names hash to its
@@ -16,8 +17,6 @@
 local marks = table.remove(KEYS)
 local marker = table.remove(KEYS)
 local call, pack, unpack = redis.call, cmsgpack.pack, cmsgpack.unpack
-local time = call('TIME')
-local now = time[1] * 1000000 + time[2]
 
 local function decimal(n) return string.format('%.0f', n) end
 
@@ -38,7 +37,7 @@ local function open(key)
   local last, expires, token, ttl, since, channel, owner, vote = unpack(fields[1] or pack(0, 0))
   local lock = {
     key = key, queued = fields[2], last = last, expires = expires, token = token,
-    ttl = ttl, since = since, channel = channel, owner = expires > now and owner or nil, vote = vote,
+    ttl = ttl, since = since, channel = channel, owner = remaining(expires, ttl) > 0 and owner or nil, vote = vote,
   }
   if expires > now and expires > now + ttl then
     lock.expires = now + ttl

@@ -3,13 +3,11 @@
 --
 -- It cannot declare the keys that it reads. A record that it may not read, or does not
 -- understand, counts as in use.
-local time = redis.call('TIME')
-local now = time[1] * 1000000 + time[2]
-
 local function isFree(name)
   local fields = redis.call('HMGET', name, 'h', 'q', 'm')
   local _, expires = cmsgpack.unpack(fields[1])
-  return expires <= now and not fields[2] and not fields[3]
+  local anyTTL = math.huge -- the two backends store it in different places
+  return remaining(expires, anyTTL) == 0 and not fields[2] and not fields[3]
 end
 
 -- The limits keep one run to a few milliseconds.

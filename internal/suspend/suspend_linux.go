@@ -1,4 +1,4 @@
-package dlm
+package suspend
 
 import (
 	"syscall"
@@ -11,11 +11,11 @@ const (
 	clockBoottime  = 7
 )
 
-// systemSuspended returns how long this machine has been suspended since it booted.
+// Total returns how long this machine has been suspended since it booted.
 // CLOCK_BOOTTIME counts that time, and CLOCK_MONOTONIC, which Go's timers use, does
 // not. The result is never too high, which would end locks early, and at most a
 // millisecond too low.
-var systemSuspended = func() func() time.Duration {
+var Total = func() func() time.Duration {
 	if _, ok := readClock(clockBoottime); !ok {
 		return nil
 	}

@@ -1,0 +1,192 @@
+package serverclock
+
+import (
+	"math/rand/v2"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// server is a wall clock that a test steps, and a client that tracks it.
+type server struct {
+	Clock
+	offset time.Duration
+}
+
+func (s *server) now() time.Time { return time.Now().Add(s.offset) }
+
+// ended makes a request with these delays, and applies the rule as a script does.
+func (s *server) ended(expiry time.Time, ttl, there, back time.Duration) (ended, reported bool) {
+	bound := s.Bound()
+	time.Sleep(there)
+	now := s.now()
+	limit := now.UnixMicro()
+	var c []int64
+	for text := range strings.FieldsFuncSeq(bound.String(), func(r rune) bool { return r == ',' }) {
+		n, _ := strconv.ParseInt(text, 10, 64)
+		c = append(c, n)
+	}
+	if len(c) > 0 {
+		limit = min(limit, c[0])
+	}
+	if len(c) == 3 && ttl.Microseconds() > c[2] {
+		limit = min(limit, c[1])
+	}
+	time.Sleep(back)
+	_, reported = s.observe(bound.sent, time.Duration(now.UnixNano()))
+	return expiry.UnixMicro() <= limit, reported
+}
+
+func (s *server) ping() (reported bool) {
+	_, reported = s.ended(time.Time{}, 0, 0, 0)
+	return reported
+}
+
+func TestLeaseEndsOnTime(t *testing.T) {
+	const ttl = time.Minute
+	for _, tt := range []struct {
+		name          string
+		before, after []time.Duration // steps before the lease is written, and during it
+	}{
+		{name: "no step"},
+		{name: "a small step", after: []time.Duration{time.Second}},
+		{name: "a step of a day", after: []time.Duration{24 * time.Hour}},
+		{name: "two steps", after: []time.Duration{3 * time.Second, 4 * time.Second}},
+		{name: "forward and back", after: []time.Duration{time.Hour, -time.Hour}},
+		{name: "written after a step", before: []time.Duration{time.Hour}},
+		{name: "written after a step back", before: []time.Duration{-time.Hour}, after: []time.Duration{time.Hour}},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := &server{}
+				s.ping()
+				for _, step := range tt.before {
+					s.offset += step
+					s.ping()
+				}
+				written, expiry := time.Now(), s.now().Add(ttl)
+				for _, step := range tt.after {
+					time.Sleep(time.Second)
+					s.offset += step
+					if ended, _ := s.ended(expiry, ttl, 0, 0); ended {
+						t.Fatal("the first request after a step ends the lease")
+					}
+				}
+				time.Sleep(time.Until(written.Add(ttl - time.Microsecond)))
+				if ended, _ := s.ended(expiry, ttl, 0, 0); ended {
+					t.Fatal("the lease ends early")
+				}
+				time.Sleep(time.Microsecond)
+				if ended, _ := s.ended(expiry, ttl, 0, 0); !ended {
+					t.Fatal("the lease does not end")
+				}
+			})
+		})
+	}
+}
+
+// With any steps and delays, a lease is short by no more than the error of the samples. It
+// ends at the latest one TTL after the last step was noticed.
+func TestRandomSteps(t *testing.T) {
+	const maxDelay = 20 * time.Millisecond
+	for seed := range uint64(300) {
+		synctest.Test(t, func(t *testing.T) {
+			random := rand.New(rand.NewPCG(seed, 0))
+			upTo := func(d time.Duration) time.Duration {
+				return time.Duration(random.Int64N(int64(d))).Truncate(time.Microsecond)
+			}
+			s := &server{}
+			s.ping()
+			for range 10 {
+				ttl := time.Second + upTo(time.Minute)
+				end, expiry := time.Now().Add(ttl), s.now().Add(ttl)
+				latestEnd := end
+				for ended := false; !ended; {
+					time.Sleep(upTo(ttl / 4))
+					stepped := random.IntN(8) == 0
+					if stepped {
+						s.offset += minStep + 2*maxDelay + upTo(1<<random.IntN(48)+time.Microsecond)
+					}
+					sent := time.Now()
+					ended, _ = s.ended(expiry, ttl, upTo(maxDelay), upTo(maxDelay))
+					if ended && time.Until(end) > maxDelay {
+						t.Fatalf("seed %d: the lease ends %v early", seed, time.Until(end))
+					}
+					if !ended && !sent.Before(latestEnd) {
+						t.Fatalf("seed %d: the lease outlasts its end by %v", seed, sent.Sub(latestEnd))
+					}
+					if stepped {
+						latestEnd = time.Now().Add(ttl)
+					}
+				}
+			}
+		})
+	}
+}
+
+func TestOnlyStepsAreReported(t *testing.T) {
+	for _, tt := range []struct {
+		name                    string
+		idle, step, there, back time.Duration
+		slack                   time.Duration
+		want                    bool
+	}{
+		{name: "step", step: time.Second, want: true},
+		{name: "step back", step: -time.Hour},
+		{name: "slow request", there: time.Minute},
+		{name: "slow response", back: time.Minute},
+		{name: "drift", idle: 24 * time.Hour, step: 10 * time.Second},
+		{name: "rounding", slack: time.Second, step: time.Second},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := &server{Clock: Clock{Slack: tt.slack}}
+				s.ping()
+				time.Sleep(tt.idle)
+				s.offset += tt.step
+				if _, got := s.ended(time.Time{}, 0, tt.there, tt.back); got != tt.want {
+					t.Errorf("reported: %v", got)
+				}
+				if s.ping() {
+					t.Error("the next request reports a step")
+				}
+			})
+		})
+	}
+}
+
+// A response from before a step that arrives after it must not undo it.
+func TestOvertakenResponse(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &server{}
+		s.ping()
+		slow, read := s.Bound(), s.now()
+		time.Sleep(time.Second)
+		s.offset = time.Hour
+		s.ping()
+		s.Observe(slow, read)
+		if got := s.Bound().Latest(); !got.Equal(s.now()) {
+			t.Errorf("the server's time is %v, want %v", got, s.now())
+		}
+	})
+}
+
+func TestLocalClockCountsSuspends(t *testing.T) {
+	var slept time.Duration
+	reads := 0
+	c := &localClock{base: time.Now(), suspended: func() time.Duration {
+		reads++
+		return slept
+	}}
+	first := c.now()
+	slept = time.Hour
+	c.lead -= slept // as if the wall clock had advanced without the monotonic clock
+	if got := c.now() - first; got < slept {
+		t.Errorf("%v have passed, want at least %v", got, slept)
+	}
+	if reads < 2 {
+		t.Errorf("the suspend time was read %d times", reads)
+	}
+}
