@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/tokenoffset"
 	"github.com/go-dlm/dlm/internal/lease"
 )
 
@@ -98,6 +99,10 @@ func NewManager(backend driver.Backend, cfg *LockConfig) (*Manager, error) {
 	conf, err := cfg.withDefaults()
 	if err != nil {
 		return nil, errors.Join(err, backend.Close())
+	}
+	backend, err = tokenoffset.Apply(backend)
+	if err != nil {
+		return nil, err
 	}
 	m := &Manager{
 		backend: backend,

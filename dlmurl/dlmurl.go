@@ -21,6 +21,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/tokenoffset"
 	"github.com/go-dlm/dlm/internal/urltext"
 )
 
@@ -126,7 +127,22 @@ func Parse(url string, env Env) (*Store, error) {
 	if err != nil {
 		return nil, invalidError{err}
 	}
+	store.Open = withTokenOffset(store.Open)
 	return store, nil
+}
+
+type opener = func(context.Context) (driver.Backend, error)
+
+// withTokenOffset applies the parameter token_offset, also for callers that use the backend
+// without a manager.
+func withTokenOffset(open opener) opener {
+	return func(ctx context.Context) (driver.Backend, error) {
+		backend, err := open(ctx)
+		if err != nil {
+			return nil, err
+		}
+		return tokenoffset.Apply(backend)
+	}
 }
 
 // invalidError matches dlm.ErrInvalid without adding to the message.

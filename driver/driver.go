@@ -190,6 +190,13 @@ type Properties struct {
 	// no subscription. Later waiters poll less often if they have a [HeldError.Ticket].
 	// Zero means one second.
 	PollInterval time.Duration
+	// TokenOffset is a number from 0 to 9e15 that is yet to be added to the backend's
+	// tokens. A backend only reports it, and works with the store's own tokens.
+	// dlm.NewManager and package dlmurl wrap such a backend in one that converts all tokens
+	// and reports 0 here. An acquisition whose token would reach 2^53 matches [ErrInvalid].
+	//
+	// Clients with different offsets exclude each other, but their tokens cannot be compared.
+	TokenOffset int64
 }
 
 // Backend is one client of a lock store.

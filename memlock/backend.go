@@ -17,6 +17,7 @@ import (
 type Backend struct {
 	store    *Store
 	window   time.Duration
+	offset   int64       // Options.TokenOffset
 	lifetime *task.Group // stopped by Close, under store.mu
 }
 
@@ -35,11 +36,12 @@ func New(store *Store, opts *Options) (*Backend, error) {
 	if store == nil {
 		return nil, fmt.Errorf("%w: store is nil", driver.ErrInvalid)
 	}
-	window, err := lockrules.LivenessWindow(cmp.Or(opts, &Options{}).LivenessWindow, time.Millisecond)
+	opts = cmp.Or(opts, &Options{})
+	window, err := lockrules.LivenessWindow(opts.LivenessWindow, time.Millisecond)
 	if err != nil {
 		return nil, err
 	}
-	return &Backend{store: store, window: window, lifetime: task.NewGroup()}, nil
+	return &Backend{store: store, window: window, offset: opts.TokenOffset, lifetime: task.NewGroup()}, nil
 }
 
 // NewLockManager returns a manager over a new backend on the store.
@@ -52,7 +54,9 @@ func NewLockManager(store *Store, cfg *dlm.LockConfig, opts *Options) (*dlm.Mana
 }
 
 // Properties implements [driver.Backend].
-func (b *Backend) Properties() driver.Properties { return lockrules.Properties("memory", b.window) }
+func (b *Backend) Properties() driver.Properties {
+	return lockrules.Properties("memory", b.window, b.offset)
+}
 
 // Close implements [driver.Backend].
 func (b *Backend) Close() error {

@@ -99,6 +99,7 @@ func (b *Backend) Properties() driver.Properties {
 	return driver.Properties{
 		Name:          "consul",
 		Tokens:        driver.TokensStrict,
+		TokenOffset:   b.opts.TokenOffset,
 		FairQueue:     true,
 		SharedMode:    true,
 		Permits:       true,

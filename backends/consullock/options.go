@@ -35,6 +35,9 @@ type Options struct {
 	// deadline. If the ACL token cannot use the node dlm-locks, all its locks are
 	// also delayed by the session's TTL, up to 60s; see the package documentation.
 	LockDelay time.Duration
+	// TokenOffset is added to the store's fencing tokens, so that they continue above those
+	// of an earlier store. From 0 to 9e15; see [driver.Properties.TokenOffset].
+	TokenOffset int64
 }
 
 const (

@@ -24,6 +24,7 @@ func parseURL(text string, env dlmurl.Env) (*dlmurl.Store, error) {
 		MinSessionTTL: u.Duration("min_session", time.Second, time.Hour),
 		WaiterTTL:     u.Duration("waiter_ttl", time.Second, time.Hour),
 		LockDelay:     u.Duration("lock_delay", 0, time.Minute),
+		TokenOffset:   u.TokenOffset(),
 	}
 	u.Check(cfg.Validate(opts))
 	open := func(context.Context) (driver.Backend, error) {

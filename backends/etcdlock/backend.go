@@ -123,6 +123,7 @@ func (b *Backend) Properties() driver.Properties {
 	return driver.Properties{
 		Name:          "etcd",
 		Tokens:        driver.TokensStrict,
+		TokenOffset:   b.opts.TokenOffset,
 		MinTTL:        time.Second,
 		FairQueue:     true,
 		SharedMode:    true,

@@ -17,6 +17,9 @@ type Options struct {
 	// delay those behind it. It must be between 1s and 1h, and is rounded up to
 	// whole seconds. Defaults to 20s.
 	WaiterTTL time.Duration
+	// TokenOffset is added to the store's fencing tokens, so that they continue above those
+	// of an earlier store. From 0 to 9e15; see [driver.Properties.TokenOffset].
+	TokenOffset int64
 }
 
 const (

@@ -34,7 +34,7 @@ func parseURL(text string, env dlmurl.Env) (*dlmurl.Store, error) {
 	}
 	u.RejectStrayAt()
 	cfg, addrs := urlConfig(u)
-	opts := &Options{Prefix: u.Prefix(), WaiterTTL: u.Duration("waiter_ttl", time.Second, time.Hour)}
+	opts := &Options{Prefix: u.Prefix(), WaiterTTL: u.Duration("waiter_ttl", time.Second, time.Hour), TokenOffset: u.TokenOffset()}
 	if len(opts.Prefix) > 128 || strings.ContainsRune(opts.Prefix, 0) {
 		u.Failf("the path is %q, must be up to 127 bytes without NUL", u.Path)
 	}

@@ -46,6 +46,7 @@ func New(client *http.Client, server string, opts *Options) (*Backend, error) {
 	e, err := cas.New(s, cas.Options{
 		Name: "kubernetes", LivenessWindow: s.opts.LivenessWindow, PollInterval: pollInterval, MaxRecordSize: maxRecordSize,
 		ClockResolution: time.Second, ClockSkew: s.opts.ClockSkew, IgnoreStoreClock: s.opts.IgnoreServerClock,
+		TokenOffset: s.opts.TokenOffset,
 	})
 	if err != nil {
 		return nil, err

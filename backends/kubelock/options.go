@@ -23,6 +23,9 @@ type Options struct {
 	// a server's clock can then end a lease early. But a process sees a lease expire only
 	// after it has known it for a whole TTL, so one that tries once never does.
 	IgnoreServerClock bool
+	// TokenOffset is added to the store's fencing tokens, so that they continue above those
+	// of an earlier store. From 0 to 9e15; see [driver.Properties.TokenOffset].
+	TokenOffset int64
 }
 
 var dnsLabel = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)

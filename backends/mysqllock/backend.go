@@ -42,6 +42,7 @@ func New(db *sql.DB, opts *Options) (*Backend, error) {
 		PollInterval:     s.opts.PollInterval,
 		ClockSkew:        s.opts.ClockSkew,
 		IgnoreStoreClock: s.opts.IgnoreServerClock,
+		TokenOffset:      s.opts.TokenOffset,
 	})
 	if err != nil {
 		return nil, err

@@ -33,6 +33,9 @@ type Options struct {
 	// AllowMultiPrimary permits locks on Galera and on a multi-primary replication group,
 	// although those can grant a lock twice.
 	AllowMultiPrimary bool
+	// TokenOffset is added to the store's fencing tokens, so that they continue above those
+	// of an earlier store. From 0 to 9e15; see [driver.Properties.TokenOffset].
+	TokenOffset int64
 }
 
 const (

@@ -125,6 +125,7 @@ func takeOptions(u *storeurl.URL) Options {
 		ClockSkew:         u.Duration("clock_skew", 0, time.Hour),
 		IgnoreServerClock: u.Params.Has("server_clock") && !u.Bool("server_clock"),
 		AllowMultiPrimary: u.Bool("allow_multi_primary"),
+		TokenOffset:       u.TokenOffset(),
 	}
 	if o.Prefix, _ = u.Take("prefix"); !validPrefix(o.Prefix) {
 		u.Failf("parameter prefix must be up to %d bytes of UTF-8", maxPrefixLen)

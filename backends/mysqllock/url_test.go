@@ -57,7 +57,7 @@ func TestURLParameters(t *testing.T) {
 	m := parse(t, "mysql://h/db?table=a.b&prefix=p&liveness_window=1s&poll_interval=2s&clock_skew=3s&server_clock=false&"+
 		"allow_multi_primary=true&pool_max_conns=4&create_schema=true&timeout=5s&time_zone=%27%2B01:00%27&AUTOCOMMIT=0&LOCK_WAIT_TIMEOUT=9", noEnv)
 	got := fmt.Sprint(m.opts, m.poolSize, m.create, m.config.Timeout, m.config.Params)
-	if want := "{a.b p 1s 2s 3s true true} 4 true 5s map[autocommit:1 innodb_lock_wait_timeout:5 lock_wait_timeout:9 time_zone:'+01:00']"; got != want {
+	if want := "{a.b p 1s 2s 3s true true 0} 4 true 5s map[autocommit:1 innodb_lock_wait_timeout:5 lock_wait_timeout:9 time_zone:'+01:00']"; got != want {
 		t.Errorf("%s, want %s", got, want)
 	}
 	for params, want := range map[string]string{

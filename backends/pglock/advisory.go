@@ -24,6 +24,9 @@ type AdvisoryOptions struct {
 	// lock's deadline is further away, and the client gives up a server that is silent
 	// for half of it. It must be between 2s and 1h. Defaults to 30s.
 	SessionTimeout time.Duration
+	// TokenOffset is added to the store's fencing tokens, so that they continue above those
+	// of an earlier store. From 0 to 9e15; see [driver.Properties.TokenOffset].
+	TokenOffset int64
 }
 
 const (
@@ -35,7 +38,7 @@ const (
 // withDefaults checks the options and fills in the defaults.
 func (o *AdvisoryOptions) withDefaults() (Options, time.Duration, error) {
 	o = cmp.Or(o, &AdvisoryOptions{})
-	opts, err := (&Options{Schema: o.Schema, Prefix: o.Prefix}).withDefaults()
+	opts, err := (&Options{Schema: o.Schema, Prefix: o.Prefix, TokenOffset: o.TokenOffset}).withDefaults()
 	timeout := cmp.Or(o.SessionTimeout, defaultSessionTimeout)
 	if err == nil && (timeout < minSessionTimeout || timeout > maxSessionTimeout) {
 		err = pkg.Invalidf("AdvisoryOptions.SessionTimeout is %v, must be between %v and %v", timeout, minSessionTimeout, maxSessionTimeout)
@@ -112,6 +115,7 @@ func (a *Advisory) Properties() driver.Properties {
 	return driver.Properties{
 		Name:          "postgres-advisory",
 		Tokens:        driver.TokensStrict,
+		TokenOffset:   a.opts.TokenOffset,
 		FairQueue:     true,
 		SharedMode:    true,
 		SessionLeases: true,

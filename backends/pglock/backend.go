@@ -154,6 +154,7 @@ func (b *backend) Properties() driver.Properties {
 	return driver.Properties{
 		Name:           "postgres",
 		Tokens:         driver.TokensStrict,
+		TokenOffset:    b.opts.TokenOffset,
 		LivenessWindow: b.opts.LivenessWindow,
 		FairQueue:      true,
 		SharedMode:     true,

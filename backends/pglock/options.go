@@ -37,6 +37,9 @@ type Options struct {
 	// connections that SetMaxOpenConns allows. The caller closes it. [New] ignores it
 	// and opens its own renewal connection.
 	RenewalDB *sql.DB
+	// TokenOffset is added to the store's fencing tokens, so that they continue above those
+	// of an earlier store. From 0 to 9e15; see [driver.Properties.TokenOffset].
+	TokenOffset int64
 }
 
 const (

@@ -44,6 +44,7 @@ func newPostgresURL(text string, env dlmurl.Env) (*postgresURL, error) {
 	}
 	p := &postgresURL{pool: pool, create: u.Bool("create_schema")}
 	p.opts.Schema, p.opts.Prefix = pgurl.Names(u)
+	p.opts.TokenOffset = u.TokenOffset()
 	p.takeMode(u)
 	// Table mode detects a pooler by itself.
 	if u.Bool("pgbouncer") && p.advisory != nil {
@@ -57,6 +58,7 @@ func (p *postgresURL) takeMode(u *storeurl.URL) {
 	case mode == "advisory":
 		p.advisory = &AdvisoryOptions{
 			Schema: p.opts.Schema, Prefix: p.opts.Prefix, SessionTimeout: u.Duration("session_timeout", 2*time.Second, time.Hour),
+			TokenOffset: p.opts.TokenOffset,
 		}
 		for _, name := range []string{"liveness_window", "keep_tokens", "poll_interval"} {
 			if u.Params.Has(name) {

@@ -19,6 +19,7 @@ import (
 type Backend struct {
 	node   *Node
 	window time.Duration
+	offset int64           // Options.TokenOffset
 	open   context.Context // its cause is driver.ErrClosed after Close
 	close  context.CancelCauseFunc
 }
@@ -39,11 +40,12 @@ func New(node *Node, opts *Options) (*Backend, error) {
 	if node == nil {
 		return nil, fmt.Errorf("%w: node is nil", driver.ErrInvalid)
 	}
-	window, err := lockrules.LivenessWindow(cmp.Or(opts, &Options{}).LivenessWindow, time.Millisecond)
+	opts = cmp.Or(opts, &Options{})
+	window, err := lockrules.LivenessWindow(opts.LivenessWindow, time.Millisecond)
 	if err != nil {
 		return nil, err
 	}
-	b := &Backend{node: node, window: window}
+	b := &Backend{node: node, window: window, offset: opts.TokenOffset}
 	b.open, b.close = context.WithCancelCause(context.Background())
 	return b, nil
 }
@@ -59,7 +61,9 @@ func NewLockManager(node *Node, cfg *dlm.LockConfig, opts *Options) (*dlm.Manage
 }
 
 // Properties implements [driver.Backend].
-func (b *Backend) Properties() driver.Properties { return lockrules.Properties("raft", b.window) }
+func (b *Backend) Properties() driver.Properties {
+	return lockrules.Properties("raft", b.window, b.offset)
+}
 
 // Close implements [driver.Backend]. It leaves the node running.
 func (b *Backend) Close() error {

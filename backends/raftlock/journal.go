@@ -11,6 +11,7 @@ import (
 	"github.com/go-dlm/dlm/backends/raftlock/internal/state"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/history"
+	"github.com/go-dlm/dlm/internal/backend/tokenoffset"
 )
 
 // Journal receives the holds in the order of the log. [history.Recorder] implements it,
@@ -98,6 +99,11 @@ func (n *Node) SyncJournal(ctx context.Context) (upTo time.Time, err error) {
 // with h.Key, h.Token and h.Owner. h.Planned says that the lease is meant to run out,
 // so that its expiry is no loss. The call has no effect on the lock.
 func (b *Backend) ReportHold(ctx context.Context, h history.Hold) error {
+	token, ok := tokenoffset.Offset(b.offset).Remove(h.Token)
+	if !ok {
+		return nil // as for any hold that the cluster does not know
+	}
+	h.Token = token
 	if err := b.apply(ctx, state.ReportOp(h)).Err; !errors.Is(err, driver.ErrLost) {
 		return err
 	}

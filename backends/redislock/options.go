@@ -44,6 +44,9 @@ type Options struct {
 	// MaxTTL is the longest TTL with SafeFailover; longer ones are refused. All clients must
 	// use the same. It must be between 1s and 366 days. Defaults to 1m.
 	MaxTTL time.Duration
+	// TokenOffset is added to the store's fencing tokens, so that they continue above those
+	// of an earlier store. From 0 to 9e15; see [driver.Properties.TokenOffset].
+	TokenOffset int64
 }
 
 const (
@@ -157,6 +160,9 @@ type QuorumOptions struct {
 	// is granted again. All clients must use the same. It must be between 1s
 	// and 366 days. Defaults to 1m.
 	MaxTTL time.Duration
+	// TokenOffset is added to the store's fencing tokens, so that they continue above those
+	// of an earlier store. From 0 to 9e15; see [driver.Properties.TokenOffset].
+	TokenOffset int64
 }
 
 const (

@@ -13,7 +13,10 @@ import (
 // Quorum keeps locks in an odd number of independent Redis primaries, as Redlock does:
 // a lock belongs to the owner that holds it on a majority. It keeps working while a
 // minority is down, slow or partitioned. It is safe for concurrent use.
-type Quorum struct{ backend *quorum.Backend }
+type Quorum struct {
+	backend *quorum.Backend
+	offset  int64 // QuorumOptions.TokenOffset
+}
 
 var (
 	_ driver.Backend   = (*Quorum)(nil)
@@ -41,7 +44,7 @@ func NewQuorum(clients []redis.UniversalClient, opts *QuorumOptions) (*Quorum, e
 	if err != nil {
 		return nil, err
 	}
-	return &Quorum{backend}, nil
+	return &Quorum{backend, o.TokenOffset}, nil
 }
 
 // NewQuorumLockManager returns a manager over a new quorum of clients, which
@@ -55,7 +58,11 @@ func NewQuorumLockManager(clients []redis.UniversalClient, cfg *dlm.LockConfig, 
 }
 
 // Properties implements [driver.Backend].
-func (q *Quorum) Properties() driver.Properties { return q.backend.Properties() }
+func (q *Quorum) Properties() driver.Properties {
+	props := q.backend.Properties()
+	props.TokenOffset = q.offset
+	return props
+}
 
 // Acquire implements [driver.Backend].
 func (q *Quorum) Acquire(ctx context.Context, req driver.Request) (driver.Lease, error) {

@@ -103,6 +103,7 @@ func (r *redisURL) takeOptions() {
 		Prefix:         prefix,
 		LivenessWindow: r.Duration("liveness_window", 100*time.Millisecond, time.Hour),
 		KeepTokens:     r.Duration("keep_tokens", time.Minute, 366*24*time.Hour),
+		TokenOffset:    r.TokenOffset(),
 	}
 	if r.topology != "quorum" {
 		r.opts.Replicas = r.Int("replicas", 0, 16)
@@ -170,7 +171,7 @@ func (r *redisURL) quorumOpener() urlOpener {
 		r.Failf("a quorum needs an odd number of hosts, at least 3, not %d", n)
 	}
 	opts := &QuorumOptions{
-		Prefix: r.opts.Prefix, LivenessWindow: r.opts.LivenessWindow, KeepTokens: r.opts.KeepTokens,
+		Prefix: r.opts.Prefix, LivenessWindow: r.opts.LivenessWindow, KeepTokens: r.opts.KeepTokens, TokenOffset: r.opts.TokenOffset,
 		NodeTimeout: r.Duration("node_timeout", time.Millisecond, time.Minute),
 		MaxTTL:      r.Duration("max_ttl", time.Second, 366*24*time.Hour),
 	}

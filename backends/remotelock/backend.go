@@ -59,7 +59,9 @@ func New(ctx context.Context, endpoints []string, opts *Options) (*Backend, erro
 		nodes.close()
 		return nil, err
 	}
-	return newBackend(nodes, n.info), nil
+	b := newBackend(nodes, n.info)
+	b.props.TokenOffset = options.TokenOffset
+	return b, nil
 }
 
 func newBackend(nodes *selector, info *dlmv1.InfoResponse) *Backend {

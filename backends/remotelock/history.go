@@ -15,6 +15,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/history"
 	"github.com/go-dlm/dlm/internal/apiconv"
+	"github.com/go-dlm/dlm/internal/backend/tokenoffset"
 )
 
 const (
@@ -30,8 +31,18 @@ var _ history.Reader = (*Backend)(nil)
 
 // History implements [history.Reader], for the keys that the client may read. If the
 // current node fails or may have missed holds, it merges in what the others recorded.
-// The error matches [errors.ErrUnsupported] if no node keeps a history.
+// The error matches [errors.ErrUnsupported] if no node keeps a history. The tokens include
+// Options.TokenOffset.
 func (b *Backend) History(ctx context.Context, q history.Query) (history.Page, error) {
+	page, err := b.storedHistory(ctx, q)
+	for i, h := range page.Holds {
+		page.Holds[i].Token = tokenoffset.Offset(b.props.TokenOffset).Add(h.Token)
+	}
+	return page, err
+}
+
+// storedHistory returns a page with the daemon's own tokens, which its cursor also has.
+func (b *Backend) storedHistory(ctx context.Context, q history.Query) (history.Page, error) {
 	if err := apiconv.CheckQuery(q); err != nil {
 		return history.Page{}, err
 	}
@@ -143,13 +154,17 @@ func (b *Backend) queryNode(ctx context.Context, n *node, q history.Query) (hist
 // name the hold. h.Planned, or a nonzero h.Expires, says that the lease is meant to run
 // out, so that its expiry is no loss. The call has no effect on the lock, and is not retried.
 func (b *Backend) ReportHold(ctx context.Context, h history.Hold) error {
+	token, ok := tokenoffset.Offset(b.props.TokenOffset).Remove(h.Token)
+	if !ok {
+		return nil // as for any hold that the daemon does not know
+	}
 	n, err := b.nodes.get(ctx)
 	if err := cmp.Or(err, apiconv.CheckNames(h.Key, h.Owner)); err != nil {
 		return err
 	}
 	defer b.nodes.watch(ctx, n)()
 	_, err = dlmv1connect.NewHistoryServiceClient(n, n.url, clientOptions).Report(ctx, &dlmv1.ReportRequest{
-		Key: h.Key, Owner: h.Owner, Token: h.Token, ExitStatus: apiconv.EncodeExitStatus(h.ExitStatus), LossReason: apiconv.Note(h.Reason),
+		Key: h.Key, Owner: h.Owner, Token: token, ExitStatus: apiconv.EncodeExitStatus(h.ExitStatus), LossReason: apiconv.Note(h.Reason),
 		PlannedExpiry: h.Planned || !h.Expires.IsZero(),
 	})
 	return b.historyError(ctx, n, err)

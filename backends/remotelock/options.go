@@ -41,6 +41,9 @@ type Options struct {
 	Resolver *net.Resolver
 	// Dial connects to a resolved address. Defaults to [net.Dialer.DialContext].
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
+	// TokenOffset is added to the store's fencing tokens, so that they continue above those
+	// of an earlier store. From 0 to 9e15; see [driver.Properties.TokenOffset].
+	TokenOffset int64
 }
 
 // settings are options with their defaults.

@@ -37,6 +37,7 @@ func parseURL(text string, env dlmurl.Env) (*dlmurl.Store, error) {
 		TokenSource: u.SecretSource("token", "DLM_AUTH_TOKEN"),
 		TLSSource:   u.TLSSource(u.Scheme == "dlms", "dlms", storeurl.TLSEnv{}),
 		Timeout:     u.Duration("timeout", minTimeout, maxTimeout),
+		TokenOffset: u.TokenOffset(),
 	}
 	if opts.Token = opts.TokenSource(); opts.TLSSource != nil {
 		opts.TLS = opts.TLSSource()

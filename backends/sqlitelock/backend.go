@@ -25,6 +25,7 @@ type Backend struct {
 	path   string
 	file   os.FileInfo // of the file that was opened
 	window time.Duration
+	offset int64 // Options.TokenOffset
 	clock  clock
 	db     *sql.DB
 
@@ -75,7 +76,8 @@ func NewLockManager(path string, cfg *dlm.LockConfig, opts *Options) (*dlm.Manag
 }
 
 func open(ctx context.Context, path string, opts *Options, clock clock) (*Backend, error) {
-	window, err := lockrules.LivenessWindow(cmp.Or(opts, &Options{}).LivenessWindow, minLivenessWindow)
+	opts = cmp.Or(opts, &Options{})
+	window, err := lockrules.LivenessWindow(opts.LivenessWindow, minLivenessWindow)
 	if err != nil {
 		return nil, err
 	}
@@ -87,7 +89,7 @@ func open(ctx context.Context, path string, opts *Options, clock clock) (*Backen
 	if err != nil {
 		return nil, err
 	}
-	b := &Backend{path: path, file: file, window: window, clock: clock, db: db, tasks: task.NewGroup()}
+	b := &Backend{path: path, file: file, window: window, offset: opts.TokenOffset, clock: clock, db: db, tasks: task.NewGroup()}
 	b.writer, b.reader, b.poller = b.startWorker(), b.startWorker(), b.startWorker()
 	b.close = sync.OnceValue(b.shutDown)
 	if err := b.initialize(ctx); err != nil {
@@ -111,7 +113,9 @@ func (b *Backend) initialize(ctx context.Context) error {
 }
 
 // Properties implements [driver.Backend].
-func (b *Backend) Properties() driver.Properties { return lockrules.Properties("sqlite", b.window) }
+func (b *Backend) Properties() driver.Properties {
+	return lockrules.Properties("sqlite", b.window, b.offset)
+}
 
 // Close implements [driver.Backend]. It ends the Listen calls and waits for
 // running transactions.

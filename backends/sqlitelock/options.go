@@ -17,4 +17,7 @@ type Options struct {
 	// mode 2770; missing ones are created so. Every member can then take or remove
 	// any lock. By default a file that other users can write is refused.
 	Group string
+	// TokenOffset is added to the store's fencing tokens, so that they continue above those
+	// of an earlier store. From 0 to 9e15; see [driver.Properties.TokenOffset].
+	TokenOffset int64
 }

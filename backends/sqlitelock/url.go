@@ -16,7 +16,11 @@ func parseURL(text string, env dlmurl.Env) (*dlmurl.Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	opts := &Options{LivenessWindow: u.Duration("liveness_window", minLivenessWindow, maxLivenessWindow), Group: u.Group}
+	opts := &Options{
+		LivenessWindow: u.Duration("liveness_window", minLivenessWindow, maxLivenessWindow),
+		Group:          u.Group,
+		TokenOffset:    u.TokenOffset(),
+	}
 	store := &dlmurl.Store{Name: "sqlite", File: u.File}
 	if u.Path == "" {
 		store.Notes = []driver.Finding{{

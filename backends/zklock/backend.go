@@ -95,6 +95,7 @@ func (b *Backend) Properties() driver.Properties {
 	return driver.Properties{
 		Name:          "zookeeper",
 		Tokens:        driver.TokensStrict,
+		TokenOffset:   b.opts.TokenOffset,
 		FairQueue:     true,
 		SharedMode:    true,
 		Permits:       true,

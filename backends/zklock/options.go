@@ -42,6 +42,9 @@ type Options struct {
 	// Logger receives a warning when fencing tokens restart because ZooKeeper
 	// lost data. Defaults to [slog.Default].
 	Logger *slog.Logger
+	// TokenOffset is added to the store's fencing tokens, so that they continue above those
+	// of an earlier store. From 0 to 9e15; see [driver.Properties.TokenOffset].
+	TokenOffset int64
 
 	// A URL sets these, to read Auth and TLS from their files again.
 	authSource func() string

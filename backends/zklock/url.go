@@ -30,6 +30,7 @@ func urlOptions(u *storeurl.URL) *Options {
 	opts := &Options{
 		Chroot:         strings.TrimSuffix(u.Path, "/"),
 		SessionTimeout: u.Duration("session_timeout", 100*time.Millisecond, time.Hour),
+		TokenOffset:    u.TokenOffset(),
 	}
 	if source := u.TLSSource(u.Scheme == "zks", "zks", storeurl.TLSEnv{}); source != nil {
 		opts.TLS, opts.tlsSource = source(), source

@@ -35,7 +35,10 @@ func urlsTopic() *cobra.Command {
 	}
 	parts = append(parts, `TLS parameters (except PostgreSQL): ca, cert, key, server_name, insecure.
 To read a password from a file, use password_file=PATH, or add _FILE to the name
-of its DLM_ variable. Percent-encode special characters, such as %40 for @.`)
+of its DLM_ variable. Percent-encode special characters, such as %40 for @.
+
+Every store takes token_offset=N, which adds N to its fencing tokens. Use it when
+you change stores, with the same N in all processes.`)
 	return &cobra.Command{Use: "urls", Short: "Store URLs and their parameters", Long: strings.Join(parts, "\n\n")}
 }
 

@@ -80,7 +80,7 @@ func (b *Backend) now() time.Duration { return time.Since(b.start) }
 
 // Properties implements [driver.Backend].
 func (b *Backend) Properties() driver.Properties {
-	p := lockrules.Properties(b.opts.Name, b.opts.LivenessWindow)
+	p := lockrules.Properties(b.opts.Name, b.opts.LivenessWindow, b.opts.TokenOffset)
 	p.Deadlocks, p.MultiAcquire = false, false
 	return p
 }

@@ -34,7 +34,7 @@ const (
 // StoreParams are the parameters of a lock store. All others go to pgx.
 var StoreParams = []string{
 	"schema", "prefix", "mode", "create_schema", "pgbouncer", "password_file",
-	"liveness_window", "keep_tokens", "poll_interval", "session_timeout",
+	"liveness_window", "keep_tokens", "poll_interval", "session_timeout", "token_offset",
 }
 
 // Parse parses a URL or a libpq key=value string. It leaves [StoreParams] and the extra

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/go-dlm/dlm/internal/backend/tokenoffset"
 	"github.com/go-dlm/dlm/internal/setting"
 )
 
@@ -78,7 +79,13 @@ func (u *URL) Int(name string, least, most int) int {
 	return bounded(u, name, "a number", strconv.Atoi, least, most)
 }
 
-func bounded[T int | time.Duration](u *URL, name, kind string, parse func(string) (T, error), least, most T) T {
+// TokenOffset takes the parameter token_offset. It returns 0 if the parameter is absent.
+func (u *URL) TokenOffset() int64 {
+	parse := func(text string) (int64, error) { return strconv.ParseInt(text, 10, 64) }
+	return bounded(u, "token_offset", "a whole number of up to 16 digits", parse, 0, tokenoffset.Max)
+}
+
+func bounded[T int | int64 | time.Duration](u *URL, name, kind string, parse func(string) (T, error), least, most T) T {
 	text, ok := u.Take(name)
 	if !ok {
 		return 0

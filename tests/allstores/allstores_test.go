@@ -44,6 +44,10 @@ func TestAllStores(t *testing.T) {
 			t.Run("ShutdownWithCanceledContext", s.shutdownWithCanceledContext)
 			t.Run("ListReportsRemaining", s.listReportsRemaining)
 			t.Run("LongestTTL", s.longestTTL)
+			t.Run("TokenOffset", s.tokenOffset)
+			if kind.Name == "redis" {
+				t.Run("RedsyncRecipe", s.redsyncRecipe)
+			}
 			for name, open := range otherTools[kind.Name] {
 				t.Run("MigrateFrom/"+name, func(t *testing.T) { s.holdBothRollout(t, open) })
 			}

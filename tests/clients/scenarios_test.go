@@ -60,6 +60,7 @@ var scenarios = []scenario{
 	{name: "get and list", run: getAndList},
 	{name: "list in pages", run: listPages},
 	{name: "refusals", run: refusals},
+	{name: "token offset", run: tokenOffset},
 	{name: "environment", run: environment},
 	{name: "URLs", run: urls},
 }

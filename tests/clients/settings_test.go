@@ -1,6 +1,7 @@
 package clients_test
 
 import (
+	"fmt"
 	"os"
 	"slices"
 	"strings"
@@ -56,6 +57,22 @@ func environment(s *scene) {
 		s.openOn(a, s.bareURL()+"?token="+readerToken).acquire(agent.Request{Key: s.key("k")}).want(agent.Denied) // the URL wins
 		a.Kill()
 	}
+}
+
+// tokenOffset compares the client's tokens with those of the Go client, which has no offset.
+func tokenOffset(s *scene) {
+	const offset = 4_000_000_000_000_000
+	c, key := s.open(fmt.Sprint(s.url, "&token_offset=", offset)), s.key("k")
+	first := s.goLock(key, nil)
+	lock := c.acquire(agent.Request{Key: key, Label: "waiter"})
+	s.awaitQueue(key, "waiter")
+	s.goRelease(first)
+	s.wantHolders(key, lock.token()-offset)
+	if leader := c.send(agent.Request{Op: "leader", Key: key}).want(agent.OK); leader.Token != lock.token() {
+		s.Errorf("the leader's term is %d, want the token %d", leader.Token, lock.token())
+	}
+	lock.release().want(agent.OK)
+	s.awaitFree(key)
 }
 
 func rotatedToken(s *scene) {
@@ -122,6 +139,8 @@ var urlSamples = []string{
 	"dlm://localhost?timeout=100ms", "dlm://localhost?timeout=1m", "dlm://localhost?timeout=1.5s", "dlm://localhost?timeout=1s500ms",
 	"dlm://localhost?timeout=99ms", "dlm://localhost?timeout=61s", "dlm://localhost?timeout=5", "dlm://localhost?timeout=",
 	"dlm://localhost?timeout=-5s", "dlm://localhost?timeout=soon",
+	"dlm://localhost?token_offset=0", "dlm://localhost?token_offset=9000000000000000", "dlm://localhost?token_offset=9000000000000001",
+	"dlm://localhost?token_offset=", "dlm://localhost?token_offset=-1", "dlm://localhost?token_offset=2e15", "dlm://localhost?token_offset=0x10",
 	"dlm://localhost?token=s3cret", "dlm://localhost?token=", "dlm://localhost?token=s3cret%2F%40", "dlm://:s3cret@localhost",
 	"dlm://user:s3cret@localhost", "dlm://user@localhost", "dlm://:s3cret@localhost?token=s3cret", "dlm://:s3cret/x@localhost",
 	"dlm://localhost?token=s3cret%20x", "dlm://localhost?token=s3cret%0A", "dlm://localhost?token=s3cret%C3%A9",

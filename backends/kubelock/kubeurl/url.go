@@ -71,6 +71,7 @@ func urlOptions(u *storeurl.URL) *kubelock.Options {
 		LivenessWindow:    u.Duration("liveness_window", time.Second, time.Hour),
 		ClockSkew:         u.Duration("clock_skew", time.Millisecond, time.Hour),
 		IgnoreServerClock: u.Params.Has("server_clock") && !u.Bool("server_clock"),
+		TokenOffset:       u.TokenOffset(),
 	}
 	opts.Prefix, _ = u.Take("prefix")
 	switch {

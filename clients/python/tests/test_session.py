@@ -175,6 +175,27 @@ async def test_refuses_nodes_of_different_clusters(w):
     assert w.calls == []
 
 
+@virtual
+async def test_token_offset_is_added_to_tokens_and_removed_from_requests():
+    w = World("dlm://a?token_offset=1000")
+    leases = [await w.acquire(key) for key in "ab"]
+    await asyncio.sleep(20)
+    assert [lease.token for lease in leases] == [1001, 1002]
+    assert (await w.session.get("b")).holders[0].token == 1002
+    assert [await w.session.finish(lease) for lease in leases] == [None, None]
+    assert (w.holders, w.losses) == ({}, [])
+
+
+@virtual
+async def test_token_that_the_offset_takes_to_the_limit_is_given_back():
+    w = World("dlm://a?token_offset=9000000000000000")
+    w.token = (1 << 53) - 9 * 10**15 - 2
+    assert (await w.acquire("last")).token == (1 << 53) - 1
+    with pytest.raises(dlm.InvalidError, match="lower token_offset"):
+        await w.acquire("k")
+    assert list(w.holders) == ["last"]
+
+
 @pytest.mark.parametrize(("wait", "calls"), [(0, [0]), (3, [0, 0.001, 2.001, 3])])
 @virtual
 async def test_wait_ends_on_time_and_is_withdrawn(w, wait, calls):

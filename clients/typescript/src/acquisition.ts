@@ -2,7 +2,7 @@ import { randomBytes } from "node:crypto";
 import { abortable, sleep, until } from "./async";
 import type { Claim } from "./claim";
 import type { Cluster, Lane } from "./cluster";
-import { HeldError, LostError, RateLimitedError, UnavailableError } from "./errors";
+import { HeldError, InvalidError, LostError, RateLimitedError, UnavailableError } from "./errors";
 import { Lease } from "./lease";
 import { maxLongPollsPerKey } from "./polls";
 import type { Prepared } from "./race";
@@ -169,6 +169,8 @@ export class Acquisition {
     });
     this.#inFlight = false;
     this.#stored = true;
+    if (cluster.nodes.tokenOffset > 0n && id.token > Number.MAX_SAFE_INTEGER)
+      throw new InvalidError(`with token_offset, the token ${id.token} reaches 2^53; lower token_offset`);
     // The daemon grants for a few seconds at most, in case the caller is gone. A renewal confirms the grant for the whole TTL.
     let confirmed = term;
     const leftMs = (): number => term.sent + term.validForMs - cluster.clock.now();

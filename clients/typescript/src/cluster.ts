@@ -48,7 +48,7 @@ export class Cluster {
   };
 
   constructor(
-    settings: Pick<Settings, "endpoints" | "timeoutMs">,
+    settings: Pick<Settings, "endpoints" | "timeoutMs" | "tokenOffset">,
     private readonly runtime: Runtime,
   ) {
     this.clock = runtime.clock;

@@ -4,7 +4,7 @@ import type { Settings } from "./settings";
 import { survey } from "./survey";
 import { addressOf, type Target, type Transport } from "./transport";
 import type { Endpoint } from "./url";
-import { decodeInfo, decodeResponse, type Message, type NodeInfo, nodeFailure } from "./wire";
+import { decodeInfo, decodeResponse, type Message, type NodeInfo, nodeFailure, shiftTokens } from "./wire";
 
 /** The longest response time to which the timeouts adapt. */
 const maxSlownessMs = 5000;
@@ -27,7 +27,7 @@ export class Nodes {
   #surveying: Promise<void> | undefined;
 
   constructor(
-    private readonly settings: Pick<Settings, "endpoints" | "timeoutMs">,
+    private readonly settings: Pick<Settings, "endpoints" | "timeoutMs" | "tokenOffset">,
     private readonly transport: Transport,
     private readonly running: Clock,
     private readonly closed: AbortSignal,
@@ -35,6 +35,11 @@ export class Nodes {
 
   get count(): number {
     return this.#order.length;
+  }
+
+  /** The daemon's tokens lack this, and all others have it. */
+  get tokenOffset(): bigint {
+    return this.settings.tokenOffset;
   }
 
   /** How long a node may take before another gets the same request. */
@@ -86,10 +91,10 @@ export class Nodes {
   /** Sends one request, for which the daemon may wait `waitMs`. Rejects with a Failure, also after the signal has aborted. */
   async post(target: Target, method: string, body: Message, signal: AbortSignal, waitMs = 0): Promise<Message> {
     const began = this.running.now();
-    const response = await this.transport.post({ target, method, body, signal });
+    const response = await this.transport.post({ target, method, body: shiftTokens(body, -this.tokenOffset), signal });
     const tookMs = Math.min(this.running.now() - began - waitMs, maxSlownessMs);
     this.slownessMs = Math.max(tookMs, (this.slownessMs * 3) / 4);
-    return decodeResponse(response, body);
+    return shiftTokens(decodeResponse(response, body), this.tokenOffset);
   }
 
   async #greet(node: Target, signal: AbortSignal): Promise<NodeInfo> {

@@ -9,6 +9,8 @@ export interface Settings {
   path: string;
   /** How long a node may take before the client tries another. */
   timeoutMs: number;
+  /** Is added to the daemon's fencing tokens. */
+  tokenOffset: bigint;
   ttlMs: number;
   waitMs: number;
   token: () => string;
@@ -24,11 +26,20 @@ export function readSettings(text: string | undefined, env: Env): Settings {
     endpoints: url.endpoints,
     path: url.path,
     timeoutMs,
+    tokenOffset: parseTokenOffset(url.params.get("token_offset") ?? "0"),
     ttlMs: durationVariable(env, "DLM_TTL") ?? 30_000,
     waitMs: durationVariable(env, "DLM_WAIT") ?? Infinity,
     token: tokenSource(url, env),
     tls: tlsSource(url, env),
   };
+}
+
+const maxTokenOffset = 9_000_000_000_000_000n;
+
+function parseTokenOffset(text: string): bigint {
+  if (!/^\d{1,16}$/.test(text) || BigInt(text) > maxTokenOffset)
+    throw new InvalidError(`parameter token_offset must be a whole number from 0 to ${maxTokenOffset}`);
+  return BigInt(text);
 }
 
 function backendFile(env: Env): string {

@@ -19,7 +19,7 @@ export interface ParsedUrl {
 }
 
 const defaultPort = 7420;
-const parameters = ["token", "token_file", "timeout", "ca", "cert", "key", "server_name", "insecure"];
+const parameters = ["token", "token_file", "timeout", "token_offset", "ca", "cert", "key", "server_name", "insecure"];
 
 // No message quotes the URL: after a misplaced separator, any part of it can be a secret.
 function fail(problem: string): never {

@@ -98,6 +98,13 @@ export function encodeLock(id: LockId, ttlMs?: number): Message {
   return { key: id.key, owner: id.owner, token: String(id.token), ...(ttlMs === undefined ? {} : { ttl: duration(ttlMs) }) };
 }
 
+/** Returns a request or a response with `by` added to each fencing token in it. */
+export function shiftTokens(original: Message, by: bigint): Message {
+  if (by === 0n) return original;
+  const shift = (name: string, value: unknown): unknown => (name === "token" && token(value) ? String(token(value) + by) : value);
+  return message(JSON.parse(JSON.stringify(original, shift)));
+}
+
 /** Returns the message of a successful response, and throws a Failure for any other. */
 export function decodeResponse({ status, body, retryAfter }: Response, request: Message): Message {
   let parsed: unknown;

@@ -168,6 +168,25 @@ test("the client does not fail over to another cluster", async () => {
   assert.deepEqual(world.calls("Acquire"), ["a@0", "a@0"]);
 });
 
+test("token_offset is added to tokens, and removed from requests", async () => {
+  const world = new World("dlm://a?token_offset=1000");
+  world.script = ({ method, body }) =>
+    method === "Acquire" ? ok({ key: body.key, owner: "me/1", token: "7", ...term(3000) }) : undefined;
+  const locks = [await world.client.lock("a", { ttlMs: 3000 }), await world.client.lock("b", { ttlMs: 3000 })];
+  await world.clock.runTo(1500);
+  for (const lock of locks) await lock.release();
+  assert.deepEqual([locks[0]?.token, locks[1]?.token], [1007n, 1007n]);
+  const sent = JSON.stringify([world.bodies("Extend"), world.bodies("Release")]);
+  assert.deepEqual(sent.match(/"token":"\d+"/g), Array(4).fill('"token":"7"'));
+});
+
+test("a token that token_offset takes to 2^53 is given back", async () => {
+  const world = new World("dlm://a?token_offset=9000000000000000");
+  world.next("Acquire", ok({ key: "k", owner: "me/1", token: "7199254740992", ...term(3000) }));
+  await assert.rejects(world.client.lock("k"), /InvalidError.*lower token_offset/);
+  assert.deepEqual(world.calls("Release"), ["a@0"]);
+});
+
 test("get, list and leader decode all pages and fields", async () => {
   const world = new World();
   const lock = {

@@ -53,9 +53,9 @@ func (Unlimited) CheckGrants(int) error { return nil }
 func (Unlimited) CheckWaiters(int) error { return nil }
 
 // Properties describes a backend that uses these rules.
-func Properties(name string, window time.Duration) driver.Properties {
+func Properties(name string, window time.Duration, tokenOffset int64) driver.Properties {
 	return driver.Properties{
-		Name: name, Tokens: driver.TokensStrict, LivenessWindow: window,
+		Name: name, Tokens: driver.TokensStrict, LivenessWindow: window, TokenOffset: tokenOffset,
 		FairQueue: true, SharedMode: true, Permits: true, Deadlocks: true,
 		Downgrade: true, MultiAcquire: true, Resize: true,
 	}

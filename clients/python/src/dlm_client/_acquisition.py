@@ -8,6 +8,7 @@ from . import _protocol as protocol
 from ._errors import (
     DlmError,
     HeldError,
+    InvalidError,
     LostError,
     PermissionDeniedError,
     QuotaExceededError,
@@ -25,6 +26,7 @@ _SHORT_POLL = 0.001  # joins the queue or keeps the place, and returns at once
 _MAX_LONG_POLLS = 128
 _MAX_LONG_POLLS_PER_KEY = 32  # waiters further back are not granted soon, and move up as the others are
 _MAX_LATE_GRANTS = 5
+_TOKEN_LIMIT = 1 << 53
 
 _Grant = tuple[float, str, int, protocol.Term]  # when its request was sent, the owner, the token and the term
 
@@ -115,6 +117,8 @@ class Acquisition:
         """Ask once. Return false if a grant expired before it could be used."""
         lease, claim = self._lease, self._claim
         sent, owner, token, term = await self._ask()
+        if self._nodes.token_offset and token >= _TOKEN_LIMIT:
+            raise InvalidError(f"with token_offset, the token {token} reaches 2^53; lower token_offset")
         valid_until, provisional = sent + term.valid_for, term.ttl < round(claim.ttl, 3)
         if provisional or valid_until - loop_time() < claim.ttl / 2:
 

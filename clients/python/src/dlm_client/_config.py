@@ -14,7 +14,8 @@ from . import _files
 from ._errors import InvalidError
 
 _TLS_PARAMS = ("ca", "cert", "key", "server_name", "insecure")
-_PARAMS = ("token", "token_file", "timeout", *_TLS_PARAMS)
+_PARAMS = ("token", "token_file", "timeout", "token_offset", *_TLS_PARAMS)
+_MAX_TOKEN_OFFSET = 9 * 10**15
 _QUOTES = ('""', "''", "``", "\u201c\u201d", "\u2018\u2019")
 _BOOLEANS = dict.fromkeys(("1", "t", "T", "true", "True", "TRUE"), True)
 _BOOLEANS |= dict.fromkeys(("0", "f", "F", "false", "False", "FALSE"), False)
@@ -39,6 +40,7 @@ class Config:
     token: Callable[[], str]
     tls: Callable[[], ssl.SSLContext] | None
     server_name: str
+    token_offset: int
     ttl: float
     wait: float
 
@@ -71,6 +73,7 @@ def load(url: str | None) -> Config:
         token=_token(userinfo, params),
         tls=_tls(scheme.lower(), params),
         server_name=params.get("server_name", ""),
+        token_offset=_token_offset(params.get("token_offset", "0")),
         ttl=_default("DLM_TTL", 30),
         wait=_default("DLM_WAIT", math.inf),
     )
@@ -148,6 +151,12 @@ def _tls(scheme: str, params: dict[str, str]) -> Callable[[], ssl.SSLContext] | 
     if ("cert" in given) != ("key" in given):
         raise InvalidError("parameters cert and key must be given together")
     return _files.tls_source(params.get("ca", ""), params.get("cert", ""), params.get("key", ""), insecure)
+
+
+def _token_offset(text: str) -> int:
+    if not re.fullmatch("[0-9]{1,16}", text) or int(text) > _MAX_TOKEN_OFFSET:
+        raise InvalidError(f"parameter token_offset must be a whole number from 0 to {_MAX_TOKEN_OFFSET}")
+    return int(text)
 
 
 def _duration(source: str, text: str) -> float:

@@ -58,6 +58,7 @@ class Nodes:
         self.surveys, self.running = Tasks(), RunningClock()
         self.reached = False  # a daemon has responded, so the URL is right
         self.slowness = 0.0  # the recent response time; it rises at once, and falls by a quarter with each response
+        self.token_offset = config.token_offset
         self._least_patience, self._transport = config.timeout, transport
         self._nodes: dict[Endpoint, list[Node]] = {endpoint: [] for endpoint in config.endpoints}
         self._rank: dict[Node, float] = {}  # the lowest is used; the first survey gives negative ones
@@ -194,12 +195,13 @@ class Nodes:
         wait: float = 0,
         on_sent: Callable[[], None] = lambda: None,
     ) -> T:
-        """Send one request, for which the daemon may `wait`."""
+        """Send one request, for which the daemon may `wait`. The daemon's tokens lack the URL's offset."""
+        body = protocol.shift_tokens(body, -self.token_offset)
         began = self.running.now()
         response = await self._transport.post(node, method, body, on_sent, self.running.stalling)
         self.slowness = max(min(self.running.now() - began - wait, _MAX_SLOWNESS), self.slowness * 3 / 4)
         try:
-            result = parse(protocol.decode(response))
+            result = parse(protocol.shift_tokens(protocol.decode(response), self.token_offset))
         except DlmError as error:
             self.reached |= type(error) is not UnavailableError
             raise

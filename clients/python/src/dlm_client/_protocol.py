@@ -164,6 +164,21 @@ def decode(response: Response) -> Body:
     raise errors.UnavailableError(message, retry_after=retry_after)
 
 
+def shift_tokens(body: Body, by: int) -> Body:
+    """Return a request or a response with `by` added to each fencing token in it."""
+    return {name: _shifted(name, value, by) for name, value in body.items()} if by else body
+
+
+def _shifted(name: str, value: object, by: int) -> object:
+    if isinstance(value, dict):
+        return shift_tokens(value, by)
+    if isinstance(value, list):
+        return [_shifted(name, item, by) for item in value]
+    if name == "token" and isinstance(value, str) and re.fullmatch("[1-9][0-9]{0,18}", value):
+        return str(int(value) + by)
+    return value
+
+
 def _header_seconds(header: str) -> float:
     """Return the pause that a Retry-After header asks for. It has seconds or a date."""
     if re.fullmatch("[0-9]{1,9}", header):
