@@ -8,7 +8,6 @@ import (
 	"net"
 	"os"
 	"strings"
-	"sync/atomic"
 
 	"github.com/hashicorp/consul/api"
 
@@ -26,18 +25,7 @@ func tokenSource(cfg *Config) func() string {
 	if info, err := os.Stat(path); cfg.Token != "" || err != nil || !info.Mode().IsRegular() {
 		return func() string { return "" }
 	}
-	var source atomic.Pointer[func() string] // nil while the file is empty, which the client accepts
-	token := func() string {
-		if read := source.Load(); read != nil {
-			return (*read)()
-		}
-		read, err := storeurl.SecretFile(path)
-		if err == nil {
-			source.Store(&read)
-		}
-		return read()
-	}
-	token() // resolves a relative path before the process can change its directory
+	token, _ := storeurl.SecretFile(path) // it yields "" while the file is empty, which the client accepts
 	return token
 }
 

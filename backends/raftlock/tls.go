@@ -6,7 +6,6 @@ import (
 	"crypto/x509"
 	"fmt"
 	"slices"
-	"sync/atomic"
 
 	"github.com/go-dlm/dlm/internal/certs"
 	"github.com/go-dlm/dlm/internal/reload"
@@ -39,19 +38,19 @@ type PeerTLS struct {
 //
 // If the caller changes CAs, the CA file is not read again.
 func LoadPeerTLS(certFile, keyFile, caFile string) (*PeerTLS, error) {
-	pair, err := rereading(func(contents [][]byte) (*tls.Certificate, error) {
+	pair, err := reload.Source(reload.PEM(certFile, keyFile), func(contents [][]byte) (*tls.Certificate, error) {
 		return certs.ParseKeyPair(contents[0], contents[1])
-	}, certFile, keyFile)
+	})
 	if err != nil {
 		return nil, fmt.Errorf("raftlock: peer certificate %q: %w", certFile, err)
 	}
-	cas, err := rereading(func(contents [][]byte) (*x509.CertPool, error) {
+	cas, err := reload.Source(reload.PEM(caFile), func(contents [][]byte) (*x509.CertPool, error) {
 		bundle, err := certs.ParseBundle(contents[0])
 		if err != nil {
 			return nil, fmt.Errorf("%q holds no PEM certificate", caFile)
 		}
 		return certs.Pool(bundle...), nil
-	}, caFile)
+	})
 	if err != nil {
 		return nil, fmt.Errorf("raftlock: peer CA: %w", err)
 	}
@@ -60,22 +59,6 @@ func LoadPeerTLS(certFile, keyFile, caFile string) (*PeerTLS, error) {
 		Certificate: func() (*tls.Certificate, error) { return pair(), nil },
 		CAs:         loaded.Clone(), CASource: cas, loadedCAs: loaded,
 	}, nil
-}
-
-// rereading returns a function that yields the last valid contents of PEM files.
-func rereading[T any](parse func(contents [][]byte) (*T, error), paths ...string) (func() *T, error) {
-	var current atomic.Pointer[T]
-	files, err := reload.Load(reload.Spec{Paths: paths, Complete: certs.CheckComplete, Apply: func(contents [][]byte) error {
-		value, err := parse(contents)
-		if err == nil {
-			current.Store(value)
-		}
-		return err
-	}})
-	return func() *T {
-		_ = files.Reload() // Check reports the certificate that stays in use
-		return current.Load()
-	}, err
 }
 
 func (t *PeerTLS) name() string { return cmp.Or(t.Name, DefaultPeerName) }

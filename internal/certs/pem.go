@@ -74,3 +74,11 @@ func CheckComplete(data []byte) error {
 	}
 	return nil
 }
+
+// CheckReplacement is [CheckComplete] for data that differs from the version in use.
+func CheckReplacement(inUse, data []byte) error {
+	if bytes.Equal(inUse, data) {
+		return nil
+	}
+	return CheckComplete(data)
+}

@@ -34,7 +34,9 @@ func (t *apiTLS) serverConfig() *tls.Config {
 // watchPEM loads files and adds them to those that are reloaded. The same function
 // validates them for --check, at start and on each change.
 func (c *Config) watchPEM(setting, label string, apply func(contents [][]byte) error, paths ...string) error {
-	files, err := reload.Load(reload.Spec{Paths: paths, Apply: apply, Complete: certs.CheckComplete})
+	spec := reload.PEM(paths...)
+	spec.Apply = apply
+	files, err := reload.Load(spec)
 	if err != nil {
 		return fmt.Errorf("%s: %w", label, err)
 	}

@@ -5,12 +5,14 @@ import (
 	"context"
 	"net/url"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
-	"sync"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/go-dlm/dlm/internal/reload"
 )
 
 // fileParam finds the paths that pgx reads, in either form of a connection string.
@@ -18,23 +20,26 @@ var fileParam = regexp.MustCompile(`\b(?:passfile|servicefile|sslrootcert|sslcer
 
 // reloadFiles makes each new connection read the password and certificate files again.
 // pgx reads them while it parses, so the string is parsed again. The last valid result
-// applies while that fails, as it does in the middle of a rotation.
+// applies while that fails or a file is half-written, as in the middle of a rotation.
 func reloadFiles(pool *pgxpool.Config, text string) {
-	if readsStream(text) {
+	spec := reload.PEM(filesOf(text)...)
+	if slices.ContainsFunc(spec.Paths, reload.ReadOnce) {
 		return
 	}
-	var mu sync.Mutex
+	spec.Read, spec.Always = reload.ReadIfPossible, true // a service file can name further files
 	last := pool.ConnConfig.Copy()
-	pool.BeforeConnect = func(_ context.Context, config *pgx.ConnConfig) error {
-		mu.Lock()
-		defer mu.Unlock()
+	// The parser cannot fail, and its calls do not overlap.
+	current, _ := reload.Source(spec, func([][]byte) (*pgx.ConnConfig, error) {
 		// A changed service file or environment must not move the client to other locks.
 		if fresh, err := parsePoolConfig(text); err == nil && sameDatabase(fresh.ConnConfig, last) {
 			fresh.ConnConfig.Password = cmp.Or(fresh.ConnConfig.Password, last.Password)
 			last = fresh.ConnConfig
 		}
+		return last, nil
+	})
+	pool.BeforeConnect = func(_ context.Context, config *pgx.ConnConfig) error {
 		settings := config.RuntimeParams
-		*config = *last.Copy()
+		*config = *current().Copy()
 		config.RuntimeParams = settings
 		return nil
 	}
@@ -42,10 +47,10 @@ func reloadFiles(pool *pgxpool.Config, text string) {
 
 // reloadPassword overrides the password of each new connection.
 func reloadPassword(pool *pgxpool.Config, password func() string) {
-	reload := pool.BeforeConnect
+	next := pool.BeforeConnect
 	pool.BeforeConnect = func(ctx context.Context, config *pgx.ConnConfig) (err error) {
-		if reload != nil {
-			err = reload(ctx, config)
+		if next != nil {
+			err = next(ctx, config)
 		}
 		config.Password = password()
 		return err
@@ -56,9 +61,8 @@ func sameDatabase(a, b *pgx.ConnConfig) bool {
 	return a.Database == b.Database && slices.Equal(Addrs(a), Addrs(b))
 }
 
-// readsStream reports whether one of the files is a pipe or a terminal, which can be read only once.
-func readsStream(text string) bool {
-	var paths []string
+// filesOf returns the files that pgx may read for a connection string. Some do not exist.
+func filesOf(text string) (paths []string) {
 	for _, variable := range []string{"PGPASSFILE", "PGSERVICEFILE", "PGSSLROOTCERT", "PGSSLCERT", "PGSSLKEY"} {
 		paths = append(paths, os.Getenv(variable))
 	}
@@ -66,8 +70,8 @@ func readsStream(text string) bool {
 		decoded, _ := url.PathUnescape(match[1]) // fails only in a key=value string
 		paths = append(paths, match[1], decoded)
 	}
-	return slices.ContainsFunc(paths, func(path string) bool {
-		info, err := os.Stat(path)
-		return err == nil && !info.Mode().IsRegular() && path != os.DevNull
-	})
+	if home, err := os.UserHomeDir(); err == nil {
+		paths = append(paths, filepath.Join(home, ".postgresql", "root.crt"), filepath.Join(home, ".postgresql", "postgresql.crt"))
+	}
+	return slices.DeleteFunc(slices.Compact(paths), func(path string) bool { return path == "" })
 }

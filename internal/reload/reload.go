@@ -1,4 +1,6 @@
-// Package reload applies files again when their contents change.
+// Package reload applies files of credentials again when their contents change. While a
+// file is missing, half-written or invalid, the last valid version stays in use. A server
+// polls its [Files]; a client calls a [Source] for each connection or request.
 //
 // It compares contents, not times or sizes, and opens each file by its path. So it
 // does not matter whether a file is rewritten, renamed or reached through a new link.
@@ -13,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/go-dlm/dlm/internal/certs"
 	"github.com/go-dlm/dlm/internal/setting"
 )
 
@@ -31,12 +34,21 @@ type Spec struct {
 	// Complete, if not nil, detects a half-written file that Apply would accept.
 	// Its error follows the file's path.
 	Complete func(content []byte) error
+	// Read replaces [os.ReadFile] if it is not nil.
+	Read func(path string) ([]byte, error)
+	// Always applies the files even if they are unchanged, because Apply also reads others.
+	Always bool
 }
+
+// PEM describes files of certificates and keys. Apply is left to the caller.
+func PEM(paths ...string) Spec { return Spec{Paths: paths, Complete: certs.CheckComplete} }
 
 // Files tracks the files of a [Spec]. It is safe for concurrent use.
 type Files struct {
-	spec  Spec
-	piped []bool // these can be read only once
+	spec Spec
+	// pinned has the absolute form of each path, because the process may change its
+	// directory, or "" for a file that can be read only once.
+	pinned []string
 
 	reading        sync.Mutex // held during I/O, which may hang
 	applied, seen  version
@@ -57,35 +69,40 @@ func (v version) equal(other version) bool {
 	return slices.EqualFunc(v.contents, other.contents, bytes.Equal) && fmt.Sprint(v.err) == fmt.Sprint(other.err)
 }
 
-// Load applies the files for the first time.
+// Load applies the files for the first time. If only Spec.Apply fails, the result is not
+// nil, and can still apply a later version.
 func Load(spec Spec) (*Files, error) {
-	f := &Files{spec: spec}
+	f, first := &Files{spec: spec}, spec.Read
+	if spec.Read == nil {
+		f.spec.Read, first = os.ReadFile, readHidingPath
+	}
 	for _, path := range spec.Paths {
-		content, err := os.ReadFile(path)
+		content, err := first(path)
 		if err != nil {
-			return nil, setting.HideSecret(err)
+			return nil, err
 		}
-		f.applied.contents, f.piped = append(f.applied.contents, content), append(f.piped, isSpecial(path))
+		f.applied.contents, f.pinned = append(f.applied.contents, content), append(f.pinned, pin(path))
 	}
 	f.seen = f.applied
 	return f, spec.Apply(f.applied.contents)
 }
 
-func isSpecial(path string) bool {
-	info, err := os.Stat(path)
-	return err == nil && !info.Mode().IsRegular()
+// readHidingPath does not quote a path that may be a secret, given in place of its file.
+func readHidingPath(path string) ([]byte, error) {
+	content, err := os.ReadFile(path)
+	return content, setting.HideSecret(err)
 }
 
 func (f *Files) read() version {
 	v := version{contents: slices.Clone(f.applied.contents)}
-	for i, path := range f.spec.Paths {
+	for i, path := range f.pinned {
 		var err error
 		switch {
-		case f.piped[i]:
-		case isSpecial(path): // opening a pipe would block
-			err = fmt.Errorf("%s is not a regular file", path)
+		case path == "":
+		case ReadOnce(path): // it has been replaced by a pipe
+			err = fmt.Errorf("%s is not a regular file", f.spec.Paths[i])
 		default:
-			v.contents[i], err = os.ReadFile(path)
+			v.contents[i], err = f.spec.Read(path)
 		}
 		v.err = cmp.Or(v.err, err)
 	}
@@ -120,7 +137,7 @@ func (f *Files) Reload() error {
 
 func (f *Files) apply(v version) (applied bool, err error) {
 	f.seen, f.rejected, f.unsettledPolls = v, version{}, 0
-	changed := !v.equal(f.applied)
+	changed := f.spec.Always || !v.equal(f.applied)
 	if changed {
 		if err = cmp.Or(v.err, f.checkComplete(v, f.applied)); err == nil {
 			err = f.spec.Apply(v.contents)

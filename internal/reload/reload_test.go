@@ -107,10 +107,10 @@ func TestEveryWayToReplaceAFile(t *testing.T) {
 
 func TestFaultIsReportedOnceAndChangesNothing(t *testing.T) {
 	for want, damage := range map[string]func(f *fixture){
-		"invalid":            func(f *fixture) { f.write(f.path, "bad") },
-		"is cut off":         func(f *fixture) { f.write(f.path, "ne-") },
-		"no such file":       func(f *fixture) { f.must(os.Remove(f.path)) },
-		"not a regular file": func(f *fixture) { f.must(os.Remove(f.path), os.Mkdir(f.path, 0o700)) },
+		"invalid":        func(f *fixture) { f.write(f.path, "bad") },
+		"is cut off":     func(f *fixture) { f.write(f.path, "ne-") },
+		"no such file":   func(f *fixture) { f.must(os.Remove(f.path)) },
+		"is a directory": func(f *fixture) { f.must(os.Remove(f.path), os.Mkdir(f.path, 0o700)) },
 	} {
 		t.Run(want, func(t *testing.T) {
 			f := newFixture(t)

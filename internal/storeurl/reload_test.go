@@ -87,6 +87,7 @@ func TestTLSFilesAreReadAgain(t *testing.T) {
 		{"cert", cert2, 1, cert1}, // it does not match the key yet
 		{"key", key2, 2, cert1},
 		{"ca", "", 2, cert1},
+		{"ca", cert2 + cert1[:100], 2, cert1},
 		{"ca", cert2, 2, cert2},
 	} {
 		writeFile(t, step.file, step.content)

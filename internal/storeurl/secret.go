@@ -8,6 +8,7 @@ import (
 	"unicode/utf16"
 
 	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/internal/reload"
 	"github.com/go-dlm/dlm/internal/setting"
 )
 
@@ -74,8 +75,11 @@ func (u *URL) secretFile(source, path string) func() string {
 // again on each call. While the file is missing or invalid, the function returns
 // the last valid secret.
 func SecretFile(path string) (func() string, error) {
-	return reloading(func(paths []string) (string, error) { return ReadSecret(paths[0]) }, path)
+	spec := reload.Spec{Paths: []string{path}, Read: readSecretFile}
+	return reload.Source(spec, func(contents [][]byte) (string, error) { return parseSecret(path, contents[0]) })
 }
+
+func fixed[T any](value T) func() T { return func() T { return value } }
 
 func (u *URL) failFile(source string, err error) {
 	u.Failf("%w in %s: %w", dlmurl.ErrFile, source, err)
@@ -86,10 +90,19 @@ const maxSecretFile = 64 << 10
 // ReadSecret reads a file that holds one line. It ignores surrounding
 // whitespace and a byte order mark, and decodes UTF-16 as PowerShell writes it.
 func ReadSecret(path string) (string, error) {
-	data, err := readFile(path, maxSecretFile+1)
+	data, err := readSecretFile(path)
 	if err != nil {
-		return "", setting.HideSecret(err)
+		return "", err
 	}
+	return parseSecret(path, data)
+}
+
+func readSecretFile(path string) ([]byte, error) {
+	data, err := readFile(path, maxSecretFile+1)
+	return data, setting.HideSecret(err)
+}
+
+func parseSecret(path string, data []byte) (string, error) {
 	secret := strings.TrimSpace(strings.TrimPrefix(decodeText(data), "\ufeff"))
 	switch {
 	case len(data) > maxSecretFile:

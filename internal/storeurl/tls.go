@@ -9,8 +9,10 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/go-dlm/dlm/internal/certs"
+	"github.com/go-dlm/dlm/internal/reload"
 	"github.com/go-dlm/dlm/internal/setting"
 )
 
@@ -20,7 +22,7 @@ type TLSEnv struct{ CA, CADir, Cert, Key, ServerName string }
 
 // TLSSource returns the configuration for one new connection, from the current
 // contents of the CA, certificate and key files. The caller may modify it. While a
-// file is missing or invalid, or the certificate does not match the key, the last
+// file is missing, half-written or invalid, or the certificate does not match the key, the last
 // valid contents stay in use.
 type TLSSource func() *tls.Config
 
@@ -62,23 +64,20 @@ func (u *URL) TLSSource(secure bool, secureScheme string, env TLSEnv) TLSSource 
 	roots, pairs := fixed[*x509.CertPool](nil), fixed[[]tls.Certificate](nil)
 	var err error
 	if ca, source := u.setting("ca", env.CA, env.CADir); ca != "" {
-		roots, err = reloading(func(paths []string) (*x509.CertPool, error) { return loadCAs(paths[0], withSystem) }, u.ExpandPath(source, ca))
+		roots, err = caSource(u.ExpandPath(source, ca), withSystem)
 		if err != nil {
 			u.failFile(source, err)
 		}
 	}
 	if cert != "" {
-		pairs, err = reloading(func(paths []string) ([]tls.Certificate, error) {
-			pair, err := loadKeyPair(paths[0], paths[1])
-			return []tls.Certificate{pair}, err
-		}, u.ExpandPath(certSource, cert), u.ExpandPath(keySource, key))
+		pairs, err = keyPairSource(u.ExpandPath(certSource, cert), u.ExpandPath(keySource, key))
 		if err != nil {
 			u.failFile(certSource+" or "+keySource, err)
 		}
 	}
 	return func() *tls.Config {
 		current := config.Clone()
-		current.RootCAs, current.Certificates = roots(), pairs()
+		current.RootCAs, current.Certificates = roots(), slices.Clone(pairs())
 		return current
 	}
 }
@@ -94,41 +93,52 @@ func (u *URL) setting(param string, variables ...string) (value, source string) 
 	return value, "parameter " + param
 }
 
-func loadKeyPair(certPath, keyPath string) (tls.Certificate, error) {
-	cert, err := readFile(certPath, math.MaxInt64)
-	if err != nil {
-		return tls.Certificate{}, err
+func keyPairSource(certPath, keyPath string) (func() []tls.Certificate, error) {
+	spec := reload.PEM(certPath, keyPath)
+	spec.Read = func(path string) ([]byte, error) {
+		data, err := readFile(path, math.MaxInt64)
+		if path == keyPath {
+			err = setting.HideSecret(err)
+		}
+		return data, err
 	}
-	key, err := readFile(keyPath, math.MaxInt64)
-	if err != nil {
-		return tls.Certificate{}, setting.HideSecret(err)
-	}
-	pair, err := certs.ParseKeyPair(cert, key)
-	return *pair, err
+	return reload.Source(spec, func(contents [][]byte) ([]tls.Certificate, error) {
+		pair, err := certs.ParseKeyPair(contents[0], contents[1])
+		return []tls.Certificate{*pair}, err
+	})
 }
 
-// loadCAs reads a PEM file, or all PEM files in a directory.
-func loadCAs(path string, withSystem bool) (*x509.CertPool, error) {
+func caSource(path string, withSystem bool) (func() *x509.CertPool, error) {
+	spec := reload.PEM(path)
+	spec.Read = readCAs
+	return reload.Source(spec, func(contents [][]byte) (*x509.CertPool, error) {
+		pool := x509.NewCertPool()
+		if withSystem {
+			if system, err := x509.SystemCertPool(); err == nil {
+				pool = system
+			}
+		}
+		if !pool.AppendCertsFromPEM(contents[0]) {
+			return nil, fmt.Errorf("no certificate in %s", path)
+		}
+		return pool, nil
+	})
+}
+
+// readCAs reads a PEM file, or all PEM files in a directory.
+func readCAs(path string) ([]byte, error) {
 	pem, err := readFile(path, math.MaxInt64)
-	if err != nil {
-		entries, dirErr := os.ReadDir(path)
-		if dirErr != nil {
-			return nil, err
-		}
-		for _, entry := range entries {
-			// Subdirectories and unreadable private keys are skipped.
-			data, _ := os.ReadFile(filepath.Join(path, entry.Name()))
-			pem = append(append(pem, data...), '\n')
-		}
+	if err == nil {
+		return pem, nil
 	}
-	pool := x509.NewCertPool()
-	if withSystem {
-		if system, err := x509.SystemCertPool(); err == nil {
-			pool = system
-		}
+	entries, dirErr := os.ReadDir(path)
+	if dirErr != nil {
+		return nil, err
 	}
-	if !pool.AppendCertsFromPEM(pem) {
-		return nil, fmt.Errorf("no certificate in %s", path)
+	for _, entry := range entries {
+		// Subdirectories and unreadable private keys are skipped.
+		data, _ := os.ReadFile(filepath.Join(path, entry.Name()))
+		pem = append(append(pem, data...), '\n')
 	}
-	return pool, nil
+	return pem, nil
 }

@@ -10,6 +10,13 @@ var credentialMutants = []mutant{
 		pkg:  "./internal/reload", test: "^TestFileThatIsBeingWrittenIsNotApplied$",
 	},
 	{
+		name: "credentials/half-written-bundle-used",
+		file: "internal/reload/reload.go",
+		old:  "Spec{Paths: paths, Complete: certs.CheckComplete}",
+		new:  "Spec{Paths: paths, Complete: func(data []byte) error { return certs.CheckReplacement(data, data) }}",
+		pkg:  "./internal/storeurl", test: "^TestTLSFilesAreReadAgain$",
+	},
+	{
 		name: "credentials/removed-client-ca-trusted",
 		file: "internal/daemon/access/certificate.go",
 		old:  "if a.authorities != nil {",

@@ -1,15 +1,19 @@
 package kubeurl
 
 import (
+	"cmp"
+	"errors"
 	"net"
 	"net/http"
-	"os"
 	"slices"
 	"sync"
 	"time"
 
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/util/connrotation"
+
+	"github.com/go-dlm/dlm/internal/certs"
+	"github.com/go-dlm/dlm/internal/reload"
 )
 
 // transport replaces client-go's transport when one of the cluster's files changes.
@@ -19,7 +23,8 @@ type transport struct {
 
 	mu        sync.Mutex
 	cluster   *cluster
-	seen      []os.FileInfo // of the files before they were read; nil until the first request
+	watched   []string      // the cluster's files when files was loaded
+	files     *reload.Files // nil until the first request
 	current   http.RoundTripper
 	closeIdle func()
 }
@@ -54,33 +59,35 @@ func (t *transport) RoundTrip(req *http.Request) (*http.Response, error) {
 	return t.refresh().RoundTrip(req)
 }
 
-// refresh keeps the last valid credentials while the files are invalid, as in the
-// middle of a rotation, or name another server.
+// refresh returns the transport for the last valid version of the files.
 func (t *transport) refresh() http.RoundTripper {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	infos := make([]os.FileInfo, len(t.cluster.files))
-	for i, path := range t.cluster.files {
-		info, err := os.Stat(path)
-		if err == nil && !info.Mode().IsRegular() {
-			return t.current // a pipe can be read only once
-		}
-		infos[i] = info
-	}
-	if !slices.EqualFunc(infos, t.seen, unchanged) {
-		if c, err := t.load(); err == nil && c.config.Host == t.cluster.config.Host && t.use(c) == nil {
-			t.seen = infos
-		}
+	switch paths := t.cluster.files; {
+	case t.files != nil && slices.Equal(paths, t.watched):
+		_ = t.files.Reload() // after an error, the transport is unchanged
+	case !slices.ContainsFunc(paths, reload.ReadOnce): // client-go would read a pipe again
+		t.watched = paths
+		t.files, _ = reload.Load(reload.Spec{Paths: paths, Read: reload.ReadIfPossible, Apply: t.apply})
 	}
 	return t.current
 }
 
-// unchanged compares two states of a file. Nil stands for a missing one.
-func unchanged(a, b os.FileInfo) bool {
-	if a == nil || b == nil {
-		return a == b
+// apply has client-go read the files. It checks the certificates afterwards, because a
+// kubeconfig can embed them or name other files. The mutex is held.
+func (t *transport) apply([][]byte) error {
+	next, err := t.load()
+	if err != nil {
+		return err
 	}
-	return os.SameFile(a, b) && a.Size() == b.Size() && a.ModTime().Equal(b.ModTime())
+	old, fresh := t.cluster.config, next.config
+	if fresh.Host != old.Host {
+		return errors.New("the files name another server, which has other locks")
+	}
+	if err := cmp.Or(certs.CheckReplacement(old.CAData, fresh.CAData), certs.CheckReplacement(old.CertData, fresh.CertData)); err != nil {
+		return err
+	}
+	return t.use(next)
 }
 
 func (t *transport) close() error {

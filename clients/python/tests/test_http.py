@@ -108,6 +108,19 @@ def test_closed_handshake_says_busy():
         listener.shutdown(socket.SHUT_RDWR)
 
 
+@pytest.mark.parametrize("length", [3, 20, 200, -10])
+def test_half_written_ca_bundle_is_not_used(certs, tmp_path, length):
+    old, new = ((certs / f"{name}.crt").read_text() for name in ("old", "new"))
+    bundle = tmp_path / "ca"
+    bundle.write_text(old + new)
+    source = _config.load(f"dlms://locks.test?ca={bundle}").tls
+    whole = source()
+    bundle.write_text(old + new[:length])
+    assert source() is whole
+    bundle.write_text(old)
+    assert source() is not whole
+
+
 def test_tls_files_are_read_again(server, certs, tmp_path):
     server.context = server_context(certs, "old")
     (tmp_path / "cas").mkdir()

@@ -72,9 +72,16 @@ function rereadable({ path }: NamedFile): boolean {
   return !/^\/dev\/(stdin$|fd\/)|^\/proc\/.*\/fd\//.test(normalize(path)) && (stats.isFile() || stats.isDirectory());
 }
 
+/** Detects a PEM file that is cut off. A parser skips such a block, and would silently lose a CA. */
+function hasIncompleteBlock(text: string): boolean {
+  const begun = text.match(/-----BEGIN |\n-{1,5}[A-Z]{0,5}$/g) ?? [];
+  const ended = text.match(/-----END [A-Z0-9 ]+-----/g) ?? [];
+  return begun.length !== ended.length;
+}
+
 /**
  * Parses files, and returns a function that parses them again if they have changed. That function returns the last valid
- * value while a file is missing or invalid, as it can be in the middle of a rotation.
+ * value while a file is missing, half-written or invalid, as it can be in the middle of a rotation.
  */
 export function reloading<T>(files: NamedFile[], parse: (...texts: string[]) => T, allowDirectory = false): () => T {
   let texts = files.map((file) => readText(file, allowDirectory));
@@ -84,7 +91,8 @@ export function reloading<T>(files: NamedFile[], parse: (...texts: string[]) => 
   return () => {
     try {
       const current = absolute.map((file, i) => (rereadable(file) ? readText(file, allowDirectory) : (texts[i] ?? "")));
-      if (current.some((text, i) => text !== texts[i])) [value, texts] = [parse(...current), current];
+      const changed = current.filter((text, i) => text !== texts[i]);
+      if (changed.length > 0 && !changed.some(hasIncompleteBlock)) [value, texts] = [parse(...current), current];
     } catch {
       // The last valid value stays in use.
     }

@@ -3,6 +3,7 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
+import { rootCertificates } from "node:tls";
 import { inspect } from "node:util";
 import { Client, InvalidError } from "../src";
 import { readSettings } from "../src/settings";
@@ -125,4 +126,16 @@ test("a token file is read again, and its last valid contents stay in use", () =
   }
   rmSync(join(dir, "rotated"));
   assert.equal(token(), "six");
+});
+
+test("a half-written CA bundle is not used", () => {
+  const [first = "", second = ""] = rootCertificates;
+  for (const length of [3, 20, 200, -10]) {
+    const { tls } = readSettings(`dlms://a?ca=${file("bundle", `${first}\n${second}`)}`, {});
+    const whole = tls?.("a").secureContext;
+    file("bundle", `${first}\n${second.slice(0, length)}`);
+    assert.equal(tls?.("a").secureContext, whole);
+    file("bundle", first);
+    assert.notEqual(tls?.("a").secureContext, whole);
+  }
 });

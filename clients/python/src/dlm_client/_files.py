@@ -5,6 +5,7 @@ import re
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Generic, NoReturn, TypeVar
 
@@ -18,8 +19,11 @@ _MAX_SECRET = 64 << 10
 class Reloading(Generic[T]):
     """Returns what `load` made of the last valid contents of a file. Pipes are read only once."""
 
-    def __init__(self, source: str, load: Callable[[Path], T], path: str) -> None:
-        self._load = load
+    def __init__(
+        self, source: str, load: Callable[[Path], T], path: str, reload: Callable[[Path], T] | None = None
+    ) -> None:
+        """`reload` replaces `load` once there is a valid version to keep, and can therefore be stricter."""
+        self._load = reload or load
         try:
             self._path = _expand(path)
             self._once = _is_stream(self._path)
@@ -89,7 +93,7 @@ def check_token(token: str) -> str:
 def tls_source(ca: str, cert: str, key: str, insecure: bool) -> Callable[[], ssl.SSLContext]:
     """Return a function that gives the same context until the files have new, valid contents."""
     sources = {
-        name: Reloading(f"parameter {name}", _read_pem, path)
+        name: Reloading(f"parameter {name}", _read_pem, path, partial(_read_pem, complete=True))
         for name, path in (("ca", ca), ("cert", cert), ("key", key))
         if path
     }
@@ -109,8 +113,11 @@ def tls_source(ca: str, cert: str, key: str, insecure: bool) -> Callable[[], ssl
     return current
 
 
-def _read_pem(path: Path) -> tuple[Path, str]:
-    """Return the path and the PEM blocks of a file, or of all readable files in a directory."""
+def _read_pem(path: Path, complete: bool = False) -> tuple[Path, str]:
+    """Return the path and the PEM blocks of a file, or of all readable files in a directory.
+
+    With `complete`, refuse a file that is cut off within a block. Skipping that block would silently lose a CA.
+    """
     data = b"" if path.is_dir() else path.read_bytes()
     for entry in sorted(path.iterdir()) if path.is_dir() else []:
         with suppress(OSError):
@@ -118,6 +125,8 @@ def _read_pem(path: Path) -> tuple[Path, str]:
     blocks = re.findall(r"-----BEGIN [A-Z0-9 ]+-----[\s -~]*?-----END [A-Z0-9 ]+-----", data.decode("ascii", "replace"))
     if not blocks:
         raise ValueError("it has no PEM block")
+    if complete and len(re.findall(rb"-----BEGIN |^-{1,5}[A-Z]{0,5}\Z", data, re.MULTILINE)) != len(blocks):
+        raise ValueError("it has an incomplete PEM block")
     return path, "\n".join(blocks)
 
 
