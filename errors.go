@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
 // Errors to match with [errors.Is]. A feature that the store lacks gives
@@ -152,7 +153,7 @@ func invalidf(format string, args ...any) error {
 
 // permanent reports whether retrying a request cannot help.
 func permanent(err error) bool {
-	return refused(err) || errors.Is(err, ErrClosed)
+	return storeerr.Rejected(err) || errors.Is(err, ErrClosed)
 }
 
 // passingRefusal reports whether the store refused a request for a cause that can
@@ -164,11 +165,6 @@ func passingRefusal(err error) bool {
 
 // unrecoverable reports whether long-running work must give up after err.
 func unrecoverable(err error) bool { return permanent(err) && !passingRefusal(err) }
-
-// refused reports whether the store rejected a request without applying it.
-func refused(err error) bool {
-	return errors.Is(err, ErrInvalid) || errors.Is(err, ErrDeadlock) || errors.Is(err, errors.ErrUnsupported)
-}
 
 // conflict turns a backend's refusal into the error that users see.
 func conflict(key string, held *driver.HeldError) *LockConflictError {

@@ -2,11 +2,11 @@ package dlm
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
 // extend implements Lock.Extend.
@@ -63,7 +63,7 @@ func (m *Manager) extend(ctx context.Context, l *Lock, ttl time.Duration) error 
 	switch {
 	case l.err != nil:
 		return l.err
-	case err == nil || errors.Is(err, ErrNotApplied) || permanent(err):
+	case !storeerr.InDoubt(err):
 		return err
 	}
 	return fmt.Errorf("%w: %w", ErrIndeterminate, err)

@@ -4,12 +4,12 @@ import (
 	"context"
 	"encoding/base64"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"strings"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
 // Handle identifies a lock to any manager on the same store, so that one
@@ -115,7 +115,7 @@ func (m *Manager) callWithHandle(ctx context.Context, op string, h Handle, call 
 	}
 	defer m.calls.Done()
 	err := m.callStore(ctx, op, h.Key, call)
-	if err == nil || errors.Is(err, ErrLost) || errors.Is(err, ErrNotApplied) || permanent(err) {
+	if !storeerr.InDoubt(err) {
 		return err
 	}
 	return fmt.Errorf("%w: %w", ErrIndeterminate, err)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/backend/tokenoffset"
 	"github.com/go-dlm/dlm/internal/lease"
 )
@@ -333,7 +334,7 @@ func (m *Manager) callStore(ctx context.Context, op, key string, call func(conte
 	defer calls.finish(callCtx)
 	err := guard(callCtx, m.props.Name, call)
 	m.timeouts.record(sent, m.clock.now(), err)
-	if err == nil || errors.Is(err, ErrHeld) || errors.Is(err, ErrLost) || refused(err) && !passingRefusal(err) {
+	if err == nil || errors.Is(err, ErrHeld) || errors.Is(err, ErrLost) || storeerr.Rejected(err) && !passingRefusal(err) {
 		return err
 	}
 	if m.ctx.Err() != nil {

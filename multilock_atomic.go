@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
 // atomicAcquisition acquires the keys of a MultiLock in one store request. It never queues.
@@ -61,7 +62,7 @@ func (m *Manager) acquireAtomically(ctx context.Context, keys []string, ttl time
 		}
 	case held && noWait:
 		failed = conflict.Key
-	case held || refused(err):
+	case held || storeerr.Rejected(err):
 		return nil, false, a.withdrawErr
 	}
 	a.unreserve() // the observer may ask for a key of the same owner
@@ -150,10 +151,10 @@ func (a *atomicAcquisition) requestWithRetries(ctx context.Context) ([]*grant, e
 		if held, ok := errors.AsType[*driver.HeldError](err); ok {
 			return nil, conflict(held.Key, held)
 		}
-		if refused(err) {
+		if storeerr.Rejected(err) {
 			return nil, err
 		}
-		if !errors.Is(err, ErrNotApplied) {
+		if !storeerr.HadNoEffect(err) {
 			a.mayHold = true
 		}
 		part := a.parts[0]

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/lease"
 )
 
@@ -138,7 +139,7 @@ func (r *renewer) applyResult(g *grant, result *driver.Renewal, sent, now instan
 	m, err := r.m, result.Err
 	g.expire(now)
 	margin := g.state.ValidUntil() - now
-	unknown := err != nil && mayHaveApplied(err) && !errors.Is(err, ErrLost)
+	unknown := storeerr.InDoubt(err)
 	switch {
 	case err == nil:
 		g.state.Renew(termOf(&result.Lease, sent), now)

@@ -68,7 +68,8 @@
 // An error that matches [ErrNotApplied], [ErrInvalid] or [errors.ErrUnsupported]
 // means that the request had no effect. [ErrDeadlock] means that the owner has
 // neither a grant nor a ticket. After any other failure the outcome is unknown, and
-// package dlm repeats the request with the same owner or withdraws it.
+// package dlm repeats the request with the same owner or withdraws it. That includes
+// [ErrClosed], because Close can interrupt a request that has been sent.
 package driver
 
 import (

@@ -18,6 +18,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/driver/drivertest"
 	"github.com/go-dlm/dlm/internal/apiconv"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/daemon/daemontest"
 	"github.com/go-dlm/dlm/internal/daemon/server"
 	"github.com/go-dlm/dlm/memlock"
@@ -80,7 +81,7 @@ func TestWithdrawalDoesNotOvertakeItsAcquisition(t *testing.T) {
 		<-proceed
 		return nil
 	})
-	if _, err := b.Acquire(ctx, request); !apiconv.InDoubt(err) {
+	if _, err := b.Acquire(ctx, request); !storeerr.InDoubt(err) {
 		t.Errorf("abandoned Acquire: %v, want an unknown outcome", err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
@@ -104,7 +105,7 @@ func TestOnlyAttemptsWithoutEffectAreRepeated(t *testing.T) {
 			attempts.Add(1)
 			return failure
 		}).Acquire(t.Context(), request)
-		if attempts.Load() != want || apiconv.InDoubt(err) != apiconv.InDoubt(failure) {
+		if attempts.Load() != want || storeerr.InDoubt(err) != storeerr.InDoubt(failure) {
 			t.Errorf("%v: %d attempts and %v, want %d", failure, attempts.Load(), err, want)
 		}
 	}
@@ -151,7 +152,7 @@ func TestMalformedResponseIsNoGrant(t *testing.T) {
 		b.nodes.node.steps = fakeNode{results: results}
 		_, err := b.Acquire(t.Context(), request)
 		batch := []driver.Renewal{{Lease: driver.Lease{Key: "k", Owner: "o", Token: 1, TTL: time.Second}}}
-		if b.Extend(t.Context(), batch); !apiconv.InDoubt(err) || batch[0].Err == nil {
+		if b.Extend(t.Context(), batch); !storeerr.InDoubt(err) || batch[0].Err == nil {
 			t.Errorf("%v: Acquire %v, Extend %v", results, err, batch[0].Err)
 		}
 	}

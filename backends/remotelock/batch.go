@@ -12,6 +12,7 @@ import (
 	"github.com/go-dlm/dlm/driver/flow"
 	"github.com/go-dlm/dlm/internal/apiconv"
 	"github.com/go-dlm/dlm/internal/backend/batch"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
 const (
@@ -43,7 +44,7 @@ func (b *Backend) step(ctx context.Context, step *dlmv1.Step, owners ...string) 
 			return nil, err
 		}
 		err = apiconv.DecodeError(results[0].Error)
-		if !retry || !nodeFailed(err) || apiconv.InDoubt(err) {
+		if !retry || !nodeFailed(err) || storeerr.InDoubt(err) {
 			return apiconv.Map(results[0].Leases, apiconv.DecodeLease), err
 		}
 	}

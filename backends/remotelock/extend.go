@@ -9,6 +9,7 @@ import (
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/apiconv"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
 // Extend implements [driver.Backend].
@@ -39,7 +40,7 @@ func (b *Backend) renew(ctx context.Context, batch []*driver.Renewal) {
 		if err == nil {
 			err = applyRenewal(&r.Lease, results[i])
 		}
-		if apiconv.InDoubt(r.Err) && errors.Is(err, driver.ErrNotApplied) {
+		if storeerr.InDoubt(r.Err) && errors.Is(err, driver.ErrNotApplied) {
 			err = errors.Join(r.Err, ctx.Err())
 		}
 		r.Err = err

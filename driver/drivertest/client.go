@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
 // client is one backend of a case. Its methods add a timeout, and default to a long
@@ -54,7 +55,7 @@ func (cl *client) insist(call func() error) (doubtful bool, err error) {
 			}
 		}
 		cl.env.t.Logf("repeating a request that failed after %v: %v", took, err)
-		doubtful = doubtful || !errors.Is(err, driver.ErrNotApplied)
+		doubtful = doubtful || storeerr.InDoubt(err)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
 // maxToken is the first number that a token must not reach.
@@ -270,7 +271,7 @@ func (r *recorder) resize(ctx context.Context, req driver.Request, from int) (dr
 				l.until = time.Now()
 			}
 		}
-	case answered && !a.anew, notApplied(err):
+	case answered && !a.anew, storeerr.HadNoEffect(err):
 		// The owner was there already, or another limit is in force.
 		k.limits = slices.DeleteFunc(k.limits, func(l *limitInForce) bool { return l == next })
 	}
@@ -362,7 +363,7 @@ func (r *recorder) answered(a *asking, lease driver.Lease, err error) {
 			r.errorf("key %q: %q was refused though it held the key", req.Key, req.Owner)
 		}
 		c.gone, c.waiting = true, false
-	case notApplied(err):
+	case storeerr.HadNoEffect(err):
 		if a.fresh {
 			k.forget(c)
 		}
@@ -447,16 +448,10 @@ func (r *recorder) downgrade(ctx context.Context, lease driver.Lease) error {
 			r.errorf("key %q: %q got a LostError while its grant (token %d) was valid", lease.Key, lease.Owner, lease.Token)
 		}
 		c.gone = true
-	case c != nil && notApplied(err):
+	case c != nil && storeerr.HadNoEffect(err):
 		c.mode = before
 	}
 	return err
-}
-
-// notApplied says whether a failed request certainly had no effect.
-func notApplied(err error) bool {
-	return errors.Is(err, driver.ErrNotApplied) || errors.Is(err, driver.ErrInvalid) || errors.Is(err, driver.ErrClosed) ||
-		errors.Is(err, errors.ErrUnsupported)
 }
 
 // checkLease compares a grant with the request. h.mu is held.

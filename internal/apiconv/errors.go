@@ -123,11 +123,6 @@ func Invalidf(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", driver.ErrInvalid, fmt.Sprintf(format, args...))
 }
 
-// InDoubt reports whether a failed request may have had an effect.
-func InDoubt(err error) bool {
-	return err != nil && ReasonOf(err) == unavailable.reason && !errors.Is(err, driver.ErrNotApplied) && !Refused(err)
-}
-
 // EncodeError converts an error. It returns nil for nil.
 func EncodeError(err error) *dlmv1.Error {
 	if err == nil {

@@ -13,6 +13,7 @@ import (
 
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
 var typedErrors = []error{
@@ -35,7 +36,7 @@ func TestTypedErrorsSurvive(t *testing.T) {
 func TestStoreFailuresStayInDoubt(t *testing.T) {
 	// The daemon's closed store or context must not look like the client's own.
 	for _, err := range []error{driver.ErrClosed, context.Canceled, errors.New("\xff")} {
-		if got := transmit(err); !InDoubt(got) || errors.Is(got, err) || InDoubt(transmit(NotApplied(err))) {
+		if got := transmit(err); !storeerr.InDoubt(got) || errors.Is(got, err) || storeerr.InDoubt(transmit(NotApplied(err))) {
 			t.Errorf("%v became %#v", err, got)
 		}
 	}
@@ -52,7 +53,7 @@ func TestUnreachableStoreIsReported(t *testing.T) {
 func TestRefusalsCanPass(t *testing.T) {
 	byStore := &driver.RefusedError{Err: errors.New("wrong password")}
 	for _, err := range []error{byStore, Refusef(ErrUnauthenticated, "x"), Refusef(ErrPermissionDenied, "x"), Refusef(ErrQuotaExceeded, "x")} {
-		if got := transmit(err); !Refused(got) || InDoubt(got) || InDoubt(err) {
+		if got := transmit(err); !Refused(got) || storeerr.InDoubt(got) || storeerr.InDoubt(err) {
 			t.Errorf("%v became %#v, want a refusal without an effect", err, got)
 		}
 	}
@@ -81,7 +82,7 @@ func FuzzDecodeEvent(f *testing.F) {
 		if (e.Err == nil) != (message.Error == nil) || (e.Kind == driver.EventGrant) != (message.Kind == dlmv1.Event_KIND_GRANT) {
 			t.Errorf("%v became %+v", &message, e)
 		}
-		if again := DecodeEvent(EncodeEvent(e)); again.Lease != e.Lease || InDoubt(again.Err) != InDoubt(e.Err) {
+		if again := DecodeEvent(EncodeEvent(e)); again.Lease != e.Lease || storeerr.InDoubt(again.Err) != storeerr.InDoubt(e.Err) {
 			t.Errorf("%+v became %+v", e, again)
 		}
 	})

@@ -11,6 +11,7 @@ import (
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 	"github.com/go-dlm/dlm/backends/raftlock"
 	"github.com/go-dlm/dlm/internal/apiconv"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
 const snapshotChunk = 32 << 10
@@ -27,7 +28,7 @@ func (s clusterService) Ready(ctx context.Context) error { return s.node.Ready(c
 
 func (clusterService) Classify(err error) error {
 	switch {
-	case apiconv.InDoubt(err):
+	case storeerr.InDoubt(err):
 	case errors.Is(err, raftlock.ErrCapacity):
 		return apiconv.Tag(err, apiconv.ErrQuotaExceeded)
 	case errors.Is(err, raftlock.ErrRestoring):

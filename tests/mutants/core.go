@@ -47,8 +47,8 @@ var coreMutants = []mutant{
 	{
 		name: "core/failed-acquisition-not-withdrawn",
 		file: "acquire.go",
-		old:  "if mayHaveApplied(err) {",
-		new:  "if !mayHaveApplied(err) {",
+		old:  "if !storeerr.HadNoEffect(err) {",
+		new:  "if storeerr.HadNoEffect(err) {",
 		pkg:  ".", test: "TestGuarantee5",
 	},
 	{

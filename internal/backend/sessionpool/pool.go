@@ -98,7 +98,7 @@ func (p *Pool[D, T]) Get(ctx context.Context, class time.Duration) (*Session[D, 
 		case <-p.cfg.Tasks.Context().Done():
 		}
 	}
-	return nil, driver.ErrClosed
+	return nil, storeerr.NotApplied(driver.ErrClosed)
 }
 
 func (p *Pool[D, T]) findOrCreate(class time.Duration) (*Session[D, T], *creation) {

@@ -2,7 +2,6 @@
 package storeerr
 
 import (
-	"errors"
 	"fmt"
 
 	"github.com/go-dlm/dlm/driver"
@@ -55,11 +54,6 @@ func NotApplied(err error) error {
 		return err
 	}
 	return fmt.Errorf("%w: %w", driver.ErrNotApplied, err)
-}
-
-// HadNoEffect reports whether err guarantees that the store is unchanged.
-func HadNoEffect(err error) bool {
-	return errors.Is(err, driver.ErrNotApplied) || errors.Is(err, driver.ErrInvalid) || errors.Is(err, driver.ErrClosed)
 }
 
 // Lost reports that a lease is gone.

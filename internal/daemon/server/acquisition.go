@@ -14,6 +14,7 @@ import (
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/apiconv"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/daemon/access"
 )
 
@@ -64,7 +65,7 @@ func (a *acquisition) attempt(ctx context.Context) (driver.Lease, error) {
 	if isHeld {
 		held.Key = a.req.Key
 	}
-	a.stored = a.stored || err == nil || apiconv.InDoubt(err) || isHeld && a.req.Enqueue
+	a.stored = a.stored || err == nil || storeerr.InDoubt(err) || isHeld && a.req.Enqueue
 	return lease, err
 }
 

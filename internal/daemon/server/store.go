@@ -14,6 +14,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/apiconv"
 	"github.com/go-dlm/dlm/internal/backend/batch"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/daemon/access"
 )
 
@@ -96,7 +97,7 @@ func (s *store) lifetime(req driver.Request, err error) time.Duration {
 	switch {
 	case err == nil:
 		return req.TTL
-	case apiconv.InDoubt(err):
+	case storeerr.InDoubt(err):
 		return max(req.TTL, ticket)
 	case req.Enqueue && errors.Is(err, driver.ErrHeld):
 		return ticket

@@ -15,6 +15,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/history"
 	"github.com/go-dlm/dlm/internal/backend/holdend"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
@@ -258,7 +259,7 @@ func (t *tracker) release(lease driver.Lease, call func() error) error {
 	case c != nil && t.claims[c.id] != c: // it has ended meanwhile
 	case err == nil:
 		t.released(c, lease, sent)
-	case first && (lost || errors.Is(err, driver.ErrNotApplied)):
+	case first && (lost || storeerr.HadNoEffect(err)):
 		c.releasing = time.Time{}
 		t.failed(lease, err)
 	case c != nil && lost && c.hold.Token != 0:
