@@ -65,13 +65,7 @@ func (b *Backend) renewalCall(batch []driver.Renewal, declareHolders bool) serve
 
 // renew makes the call and stores each result in the batch.
 func (b *Backend) renew(ctx context.Context, call server.Call, batch []driver.Renewal) {
-	t, err := b.failover.current(ctx, batch[0].Lease.Key)
-	if err != nil {
-		storeerr.FailAll(batch, err)
-		return
-	}
-	call.MinAcks = t.acks
-	reply, err := b.conn.Do(ctx, call)
+	reply, err := b.renewInTerm(ctx, batch[0].Lease.Key, call)
 	if err == nil {
 		err = reply.ExpectLen(len(batch))
 	}

@@ -4,62 +4,76 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"time"
 
+	"github.com/go-dlm/dlm/backends/redislock/internal/group"
 	"github.com/go-dlm/dlm/backends/redislock/internal/server"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
-	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
-// With Options.SafeFailover, a majority of the replication group acknowledges every grant
-// and renewal. Once a majority follows a new primary, the old one can therefore promise
-// nothing more, and what it has promised ends within MaxTTL. The new primary may lack some
-// of those grants, so it grants nothing for that long.
+// This file applies the rules of Options.SafeFailover, which package group explains.
 //
-// One marker per primary records when the pause began (lua/marker.lua). Lock scripts cannot
-// read it, because it is in another cluster slot. Instead they receive the term in which
-// the client saw the pause end, and grant only while that term lasts (lua/pause.lua).
+// One marker per primary lists the group's members and records when the pause began. Lock
+// scripts cannot read it, because it is in another cluster slot. Instead they receive the
+// term in which the client saw the pause end, and grant only while that term lasts
+// (lua/pause.lua). An acknowledgement counts only in the term that the client has checked.
 
 const (
-	// termCheckInterval limits how often renewals and releases look for a new term, so that
-	// its pause begins before the next acquisition.
-	termCheckInterval = time.Second
-	// termCheckTimeout is added to the replica timeout for a check in the background.
-	termCheckTimeout = 5 * time.Second
 	// maxTermChanges limits how often one call is repeated because the term has changed.
 	maxTermChanges = 3
+	// checkPatience is added to the replica timeout. For that long a call waits for another
+	// call's check, which may be on a dead connection, before it makes its own.
+	checkPatience = time.Second
 )
 
 // term is what the client knows about one primary. The zero value applies without SafeFailover.
-type term struct {
-	// id is empty unless the pause is over.
-	id   string
-	acks int
-	// pause says why the primary grants nothing, or is nil.
-	pause     *server.Error
-	remaining time.Duration
-	checked   time.Time
-}
+type term struct{ group.Status }
 
 // failoverGuard tracks the term of each primary. A nil guard tracks nothing.
 type failoverGuard struct {
-	conn  *server.Conn
-	tasks *task.Group
+	conn *server.Conn
 
-	mu    sync.Mutex
-	terms map[string]term // by cluster node
+	mu sync.Mutex
+	// Both maps are keyed by cluster node.
+	terms  map[string]term
+	checks map[string]*termCheck // those in progress
 }
 
-// apply makes a call wait for the term's majority, and grant only in that term.
+// termCheck is a check that concurrent calls share. Its result is set before done is closed.
+type termCheck struct {
+	done chan struct{}
+	term term
+	err  error
+}
+
+func newFailoverGuard(conn *server.Conn) *failoverGuard {
+	return &failoverGuard{conn: conn, terms: make(map[string]term), checks: make(map[string]*termCheck)}
+}
+
+// apply makes a call grant only in an open term, and wait for that term's quorum.
 func (g *failoverGuard) apply(call server.Call, t term) server.Call {
-	if g != nil {
-		call.Args = append(call.Args[:len(call.Args):len(call.Args)], t.id)
-		call.Ack, call.MinAcks = call.Ack && t.pause == nil, t.acks
+	if g == nil {
+		return call
 	}
+	if t.Open() {
+		call = t.confirming(call)
+	}
+	call.Args = append(call.Args[:len(call.Args):len(call.Args)], call.Term)
+	call.Ack = call.Ack && t.Open()
 	return call
 }
+
+// confirming makes a call wait for the term's quorum.
+func (t term) confirming(call server.Call) server.Call {
+	call.Term, call.MinAcks = t.Term.String(), t.Acks
+	return call
+}
+
+// sameQuorum reports whether two terms need the same acknowledgements.
+func (t term) sameQuorum(other term) bool { return t.Term == other.Term && t.Acks == other.Acks }
 
 // pausedError is the refusal of a script that was not given the primary's current term.
 type pausedError struct{ held *driver.HeldError }
@@ -71,143 +85,162 @@ func grantInTerm[T any](ctx context.Context, g *failoverGuard, req driver.Reques
 	if g == nil {
 		return grant(term{})
 	}
-	t, err := g.termOf(ctx, req.Key, false)
+	t, err := g.termOf(ctx, req.Key, term.Open)
 	if err != nil {
 		return none, err
 	}
+	enqueued := false
 	for changes := 0; ; changes++ {
+		if t.TooMany && !enqueued {
+			return none, server.Permanent(server.ProblemFailover, nil, t.TooManyReplicas())
+		}
 		result, err := grant(t)
-		paused, ok := errors.AsType[pausedError](err)
-		switch {
-		case !ok && changes > 0 && req.Enqueue && errors.Is(err, driver.ErrNotApplied):
-			return none, errors.New(err.Error()) // the first attempt has left a ticket
-		case !ok:
-			return result, err
-		case t.pause != nil:
-			return none, t.refusal(req, paused.held)
+		paused, isPaused := errors.AsType[pausedError](err)
+		rolledBack := server.ProblemOf(err) == server.ProblemAcknowledgement && errors.Is(err, driver.ErrNotApplied)
+		if isPaused && !t.Open() {
+			return none, t.refusal(req, paused.held, t.pause())
 		}
-		if t, err = g.termOf(ctx, req.Key, true); err != nil || changes == maxTermChanges {
-			t.pause = &server.Error{Problem: server.ProblemFailover, Detail: "grants are paused until the new primary is identified", Err: err}
-			return none, t.refusal(req, paused.held)
+		if isPaused || rolledBack {
+			next, checkErr := g.termOf(ctx, req.Key, never)
+			if checkErr == nil && changes < maxTermChanges && (isPaused || !next.sameQuorum(t)) {
+				t, enqueued = next, enqueued || isPaused && req.Enqueue
+				continue
+			}
+			if isPaused {
+				cause := &server.Error{Problem: server.ProblemFailover, Detail: "grants are paused until the new primary is identified", Err: checkErr}
+				return none, next.refusal(req, paused.held, cause)
+			}
 		}
+		if enqueued && errors.Is(err, driver.ErrNotApplied) {
+			return none, errors.New(err.Error()) // an earlier attempt has left a ticket
+		}
+		return result, err
 	}
 }
 
-// termOf returns the term of a key's primary. It checks it if it is outdated or paused.
-func (g *failoverGuard) termOf(ctx context.Context, key string, outdated bool) (term, error) {
-	node, err := g.conn.NodeOf(ctx, key)
+// renewInTerm makes a call that renews locks, and again if the term has changed. The check
+// of a new term also begins its pause, before anyone asks for a grant.
+func (b *Backend) renewInTerm(ctx context.Context, key string, call server.Call) (*server.Reply, error) {
+	if b.failover == nil {
+		return b.conn.Do(ctx, call)
+	}
+	t, err := b.failover.current(ctx, key)
 	if err != nil {
-		return term{}, err
+		return nil, err
 	}
-	if t := g.cached(node); t.id != "" && !outdated {
-		return t, nil
+	for changes := 0; ; changes++ {
+		reply, err := b.conn.Do(ctx, t.confirming(call))
+		if err != nil || reply.Unacked == nil || changes == maxTermChanges {
+			return reply, err
+		}
+		next, err := b.failover.check(ctx, reply.Node) // a migrating slot has two nodes
+		if err != nil || next.sameQuorum(t) {
+			return reply, nil
+		}
+		t = next
 	}
-	return g.check(ctx, node)
 }
 
-// current returns the term for a call that must not wait for a check, and checks it in the
-// background. Only the first call for a primary waits, to learn the size of the majority.
-func (g *failoverGuard) current(ctx context.Context, key string) (term, error) {
-	if g == nil {
-		return term{}, nil
-	}
+func never(term) bool { return false }
+
+// termOf returns the term of a key's primary. It checks it unless the known one is usable.
+func (g *failoverGuard) termOf(ctx context.Context, key string, usable func(term) bool) (term, error) {
 	node, err := g.conn.NodeOf(ctx, key)
 	if err != nil {
 		return term{}, err
 	}
 	g.mu.Lock()
 	t, known := g.terms[node]
-	if known && time.Since(t.checked) >= termCheckInterval {
-		t.checked = time.Now()
-		g.terms[node] = t
-		g.tasks.Go(func() {
-			ctx, cancel := context.WithTimeout(g.tasks.Context(), g.conn.ReplicaTimeout+termCheckTimeout)
-			defer cancel()
-			_, _ = g.check(ctx, node) // a later call tries again
-		})
-	}
 	g.mu.Unlock()
-	if known {
+	if known && usable(t) {
 		return t, nil
 	}
 	return g.check(ctx, node)
 }
 
-func (g *failoverGuard) cached(node string) term {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.terms[node]
+// current returns the last known term, for a call that works during a pause.
+func (g *failoverGuard) current(ctx context.Context, key string) (term, error) {
+	if g == nil {
+		return term{}, nil
+	}
+	return g.termOf(ctx, key, func(term) bool { return true })
 }
 
-// check reads a primary's marker. For a new term it begins the pause, once a majority has
-// acknowledged the marker.
+// check joins the check of a primary that is in progress, or makes one.
 func (g *failoverGuard) check(ctx context.Context, node string) (term, error) {
+	g.mu.Lock()
+	c, running := g.checks[node]
+	if !running {
+		c = &termCheck{done: make(chan struct{})}
+		g.checks[node] = c
+	}
+	g.mu.Unlock()
+	if running {
+		select {
+		case <-c.done:
+			if c.err == nil {
+				return c.term, nil
+			}
+		case <-time.After(g.conn.ReplicaTimeout + checkPatience):
+		case <-ctx.Done():
+		}
+		return g.checkAlone(ctx, node)
+	}
+	c.term, c.err = g.checkAlone(ctx, node)
+	g.mu.Lock()
+	delete(g.checks, node)
+	g.mu.Unlock()
+	close(c.done)
+	return c.term, c.err
+}
+
+// checkAlone updates a primary's marker, and records its term.
+func (g *failoverGuard) checkAlone(ctx context.Context, node string) (term, error) {
 	marker, err := g.conn.MarkerKey(ctx, node)
 	if err != nil {
 		return term{}, err
 	}
-	over := ""
-	if g.conn.Cluster != nil {
-		over = g.cached(node).id // the marker may have left with its slot
-	}
-	var t term
-	var unacked *server.Error
-	read := func(ack bool, acknowledged string) error {
-		reply, err := g.conn.Do(ctx, server.Call{
-			Script: markerScript, Keys: []string{marker}, Args: []any{server.Micros(g.conn.Pause), g.conn.Replicas, acknowledged, over},
-			Ack: ack, MinAcks: t.acks, Renewal: true,
-		})
-		if err != nil {
-			return err
-		}
-		t, unacked = term{id: reply.Text(), acks: int(reply.Int()), remaining: reply.Duration(), checked: time.Now()}, reply.Unacked
-		return reply.Err()
-	}
-	if err = read(false, ""); err == nil && t.remaining < 0 {
-		waitedFor := t.acks
-		if err = read(true, ""); err == nil && t.remaining < 0 && unacked == nil && t.acks == waitedFor {
-			err = read(false, t.id)
-		}
-	}
+	status, err := g.conn.Rules().Check(ctx, g.conn.Group(marker))
 	if err != nil {
 		return term{}, storeerr.NotApplied(err) // the marker is no effect of the caller's request
 	}
-	if unacked != nil && unacked.Problem == server.ProblemPermission {
-		return term{}, storeerr.Refused(unacked)
-	}
-	t.explain(unacked)
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.terms[node] = t
-	return t, nil
+	if known := g.terms[node]; g.conn.Cluster != nil && known.Open() && known.Term == status.Term {
+		status.Remaining = 0 // the marker may have left with its slot
+	}
+	g.terms[node] = term{status}
+	return term{status}, nil
 }
 
-// explain sets the pause unless it is over.
-func (t *term) explain(unacked *server.Error) {
-	if t.remaining == 0 {
-		return
-	}
-	t.id, t.pause = "", &server.Error{Problem: server.ProblemFailover}
-	const why = "grants are paused after a failover, a restart or the first use of this primary"
+// pause says why the primary grants nothing.
+func (t term) pause() *server.Error {
+	detail := "grants are paused after a failover, a restart or the first use of this primary"
 	switch {
-	case t.remaining > 0:
-		t.pause.Detail = fmt.Sprintf("%s, for another %v", why, t.remaining.Round(time.Millisecond))
-	case unacked != nil:
-		t.pause.Detail = fmt.Sprintf("%s, and no majority follows it yet (%s)", why, unacked.Detail)
+	case t.TooMany:
+		detail = t.TooManyReplicas()
+	case t.Begun:
+		detail += fmt.Sprintf(", for another %v", t.Remaining.Round(time.Millisecond))
+	case t.Alone:
+		detail += ", and no majority follows it yet (it has no replica)"
+	case len(t.Absent) == 0:
+		detail += fmt.Sprintf(", and no majority follows it yet (it needs %d servers of %s)", t.Quorum, strings.Join(t.Members, " "))
 	default:
-		t.pause.Detail = why
+		detail += fmt.Sprintf(", and no majority follows it yet (it needs %d servers of %s; missing: %s; see dlm doctor)",
+			t.Quorum, strings.Join(t.Members, " "), strings.Join(t.Absent, " "))
 	}
+	return &server.Error{Problem: server.ProblemFailover, Detail: detail}
 }
 
 // refusal is the error of a request that the pause has refused. A waiter keeps its ticket.
 // Anyone else must not conclude that the key has a holder.
-func (t term) refusal(req driver.Request, held *driver.HeldError) error {
+func (t term) refusal(req driver.Request, held *driver.HeldError, cause *server.Error) error {
 	switch {
 	case req.Enqueue:
-		held.Reason, held.Remaining = t.pause.Detail, max(held.Remaining, t.remaining)
+		held.Reason, held.Remaining = cause.Detail, max(held.Remaining, t.Remaining)
 		return held
 	case held.Holder != "" && req.Limit == 1 && req.Mode == driver.Exclusive:
 		return held
 	}
-	return storeerr.NotApplied(t.pause)
+	return storeerr.NotApplied(cause)
 }

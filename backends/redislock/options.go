@@ -36,9 +36,11 @@ type Options struct {
 	ReplicaTimeout time.Duration
 	// SafeFailover keeps locks exclusive through failovers and restarts, and available
 	// while a minority of the servers is down. A majority of the primary and its replicas
-	// must acknowledge every grant and renewal; Replicas is then a lower bound, and
-	// at least 1. A new primary renews the locks that it has, but grants nothing for
-	// MaxTTL. The same pause precedes the first grant of a deployment. All clients must
+	// must acknowledge every grant and renewal. Replicas is then a lower bound, and at
+	// least 1; a primary with more than 2*Replicas+1 replicas is refused. A new primary
+	// renews the locks that it has, but grants nothing until a majority has followed it
+	// for MaxTTL. Servers are identified by address, or in a cluster by node ID, and one
+	// that is gone for good must be removed as [Backend.Check] advises. All clients must
 	// set it, and their user needs the INFO and WAIT commands.
 	SafeFailover bool
 	// MaxTTL is the longest TTL with SafeFailover; longer ones are refused. All clients must
@@ -91,7 +93,10 @@ func (o *Options) withDefaults() (Options, error) {
 
 func (o *Options) connConfig() server.Config {
 	// The pause has a margin for clock rates.
-	return server.Config{Prefix: o.Prefix, Replicas: o.Replicas, ReplicaTimeout: o.ReplicaTimeout, Pause: o.MaxTTL + o.MaxTTL/50}
+	return server.Config{
+		Prefix: o.Prefix, Replicas: o.Replicas, ReplicaTimeout: o.ReplicaTimeout,
+		Pause: o.MaxTTL + o.MaxTTL/50, MarkerScript: markerScript,
+	}
 }
 
 func (o *Options) checkTTL(ttl time.Duration) error {

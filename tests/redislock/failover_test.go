@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -57,6 +58,19 @@ func (g group) endPause(node int, b *redislock.Backend) {
 	wantPause(g.T, b, "for another")
 	g.nodes[node].MustDo("HSET", marker, "since", "0")
 	grant(g.T, b, "free")
+}
+
+// wantMembers checks the list in a primary's marker.
+func (g group) wantMembers(primary int, members ...int) {
+	g.Helper()
+	var want []string
+	for _, node := range members {
+		want = append(want, g.nodes[node].Addr())
+	}
+	got := strings.Fields(fmt.Sprint(g.nodes[primary].MustDo("HGET", marker, "members")))
+	if !slices.Equal(slices.Sorted(slices.Values(got)), slices.Sorted(slices.Values(want))) {
+		g.Errorf("the members are %v, want %v", got, want)
+	}
 }
 
 func wantPause(t *testing.T, b *redislock.Backend, text string) {
@@ -165,11 +179,8 @@ func TestSafeFailoverPauseBeginsWithMajority(t *testing.T) {
 	t.Parallel()
 	g, old := startOpenGroup(t, 2)
 	g.promote(1)
-	wantPause(t, g.backend(1, impatient), "no majority follows it yet (0 of 1 replicas")
+	wantPause(t, g.backend(1, impatient), "no majority follows it yet (it has no replica")
 	lease := mustAcquire(t, old, request("k", "a", time.Minute))
-	if since := g.nodes[1].MustDo("HGET", marker, "since"); since != "" {
-		t.Errorf("the pause began at %v", since)
-	}
 	g.promote(1, 2)
 	wantPause(t, g.backend(1, safe), "for another")
 	wantProblem(t, renew(t.Context(), g.backend(0, impatient), lease), redislock.ProblemAcknowledgement)
@@ -187,7 +198,7 @@ func TestSafeFailoverBackDuringWait(t *testing.T) {
 	go func() { _, err := try(t, old, "k", "b"); result <- err }()
 	eventually(t, "the old primary has granted the key", func() bool { return len(result) > 0 || g.nodes[0].MustDo("EXISTS", "dlm:{k}") == int64(1) })
 	g.follow(2, 0)
-	wantProblem(t, <-result, redislock.ProblemAcknowledgement)
+	wantProblem(t, <-result, redislock.ProblemFailover)
 }
 
 func TestSafeFailoverDuringPause(t *testing.T) {
@@ -267,7 +278,7 @@ func TestSafeFailoverReplicaDown(t *testing.T) {
 		grant(t, b, "free")
 		must(t, renew(t.Context(), b, lease))
 	}
-	expectFinding(t, checked(t, client(t, g.nodes[0]), &safe), "failover", driver.SeverityOK, "1 of 2 replicas")
+	expectFinding(t, checked(t, client(t, g.nodes[0]), &safe), "failover", driver.SeverityOK, "2 of 3 servers")
 	for _, replica := range g.nodes[1:] {
 		replica.Kill()
 		works()
@@ -287,19 +298,16 @@ func TestSafeFailoverReplicaReplaced(t *testing.T) {
 	servers.StartRedis(t, &servers.RedisConfig{ReplicaOf: g.nodes[0]})
 	inStep(t, g.nodes[0], 2)
 	grant(t, b, "free")
-	if n := g.nodes[0].MustDo("HGET", marker, "replicas"); n != "2" {
-		t.Errorf("the group has %v replicas", n)
-	}
+	g.wantMembers(0, 0, 1, 2)
 }
 
 // The majority follows the size of the group, and does not shrink with it.
 func TestSafeFailoverMajority(t *testing.T) {
 	t.Parallel()
-	g, b := startOpenGroup(t, 4)
+	g, b := startOpenGroup(t, 3)
 	lease := mustAcquire(t, b, request("k", "a", time.Hour))
-	inStep(t, g.nodes[0], 4)
+	inStep(t, g.nodes[0], 3)
 	g.nodes[0].Kill()
-	g.nodes[4].Kill()
 	g.promote(1, 2, 3)
 	g.endPause(1, g.backend(1, safe))
 	g.nodes[3].Kill()
@@ -307,9 +315,7 @@ func TestSafeFailoverMajority(t *testing.T) {
 	_, err := try(t, b, "free", "o")
 	wantText(t, err, "of 2 replicas")
 	wantText(t, renew(t.Context(), b, lease), "of 2 replicas")
-	expectFinding(t, checked(t, client(t, g.nodes[1]), &safe), "failover", driver.SeverityCritical, "2 of 4 replicas", "HDEL")
-	g.nodes[1].MustDo("HDEL", marker, "replicas")
-	grant(t, g.backend(1, safe), "free")
+	expectFinding(t, checked(t, client(t, g.nodes[1]), &safe), "failover", driver.SeverityCritical, "3 of 4 servers")
 }
 
 func TestSafeFailoverRefusals(t *testing.T) {
@@ -422,7 +428,7 @@ func TestSafeFailoverCluster(t *testing.T) {
 	}
 	endPause(old, "free")
 	endPause(other, elsewhere)
-	expectFinding(t, checked(t, connect(), &safe), "failover", driver.SeverityOK, "1 of 2 replicas")
+	expectFinding(t, checked(t, connect(), &safe), "failover", driver.SeverityOK, "2 of 3 servers")
 	expectFinding(t, checked(t, connect(), nil), "failover", driver.SeverityWarning, "failover=safe")
 
 	lagging := c.ReplicaOf(old)

@@ -104,6 +104,12 @@ func (c *Checker) aclFix() string {
 	if c.conn.Replicas > 0 {
 		commands = append(commands, "wait")
 	}
+	if c.conn.Pause > 0 {
+		commands = append(commands, "client|list")
+	}
+	if c.conn.Pause > 0 && c.inCluster {
+		commands = append(commands, "cluster|nodes")
+	}
 	if c.conn.QuorumNode {
 		commands = append(commands, "get", "set", "lastsave")
 	}

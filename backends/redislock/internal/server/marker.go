@@ -3,9 +3,11 @@ package server
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
-	"strings"
+	"time"
 
+	"github.com/go-dlm/dlm/backends/redislock/internal/group"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
@@ -44,17 +46,66 @@ func (c *Conn) MarkerKey(ctx context.Context, node string) (string, error) {
 	return "", storeerr.NotApplied(fmt.Errorf("redislock: cluster node %s no longer serves a slot", node))
 }
 
-// resyncError compares two replies of INFO stats. A replica that was fully synchronized
-// between them may have come from another primary, so its acknowledgement does not count.
-func resyncError(before, after command) *Error {
-	fullSyncs := func(cmd command) string {
-		text, _ := cmd.Text()
-		_, rest, _ := strings.Cut(text, "sync_full:")
-		count, _, _ := strings.Cut(rest, "\r")
-		return count
+// Group is a primary as the rules of a safe failover see it. One value serves one check.
+type Group struct {
+	conn *Conn
+	key  string
+	// stored holds the marker's values as they were last read or written.
+	stored []string
+}
+
+var _ group.Server = (*Group)(nil)
+
+// Group returns the primary that has a marker.
+func (c *Conn) Group(markerKey string) *Group { return &Group{conn: c, key: markerKey} }
+
+// Rules returns the settings of a safe failover.
+func (c Config) Rules() group.Rules { return group.Rules{Replicas: c.Replicas, Pause: c.Pause} }
+
+func (g *Group) call(term string, values ...string) Call {
+	call := Call{Script: g.conn.MarkerScript, Keys: []string{g.key}, Args: []any{term, len(group.Fields)}, Renewal: true}
+	for _, arg := range slices.Concat(group.Fields, values) {
+		call.Args = append(call.Args, arg)
 	}
-	if n := fullSyncs(before); n == "" || n != fullSyncs(after) {
-		return &Error{Problem: ProblemAcknowledgement, Detail: "a replica may have been resynchronized meanwhile", Err: after.Err()}
+	return call
+}
+
+// Read implements [group.Server].
+func (g *Group) Read(ctx context.Context) (group.Primary, group.Marker, error) {
+	reply, err := g.conn.Do(ctx, g.call(""))
+	if err != nil {
+		return group.Primary{}, group.Marker{}, err
 	}
-	return nil
+	now := time.UnixMicro(reply.Int())
+	primary := group.ParsePrimary(ParseInfo(reply.Text()))
+	primary.Now = now
+	values := reply.List()
+	g.stored = make([]string, len(group.Fields))
+	for i := range g.stored {
+		g.stored[i] = values.Text()
+	}
+	return primary, group.ParseMarker(g.stored), reply.Err()
+}
+
+// Swap implements [group.Server].
+func (g *Group) Swap(ctx context.Context, term group.Term, m group.Marker, wait int) (group.Swapped, error) {
+	values := m.Values()
+	call := g.call(term.String(), slices.Concat(g.stored, values)...)
+	call.Ack, call.MinAcks = wait > 0, wait
+	reply, err := g.conn.Do(ctx, call)
+	if err != nil {
+		return group.Swapped{}, err
+	}
+	if reply.Unacked != nil && reply.Unacked.Problem == ProblemPermission {
+		return group.Swapped{}, storeerr.Refused(reply.Unacked)
+	}
+	g.stored = values
+	return group.Swapped{Now: time.UnixMicro(reply.Int()), OK: reply.Int() == 1, Acked: reply.Acked}, reply.Err()
+}
+
+// termAfter returns the term in the replies of INFO replication and INFO stats.
+func termAfter(replication, stats command) string {
+	first, _ := replication.Text() // without it, the term matches none
+	second, _ := stats.Text()
+	return group.ParsePrimary(ParseInfo(first + second)).Term.String()
 }

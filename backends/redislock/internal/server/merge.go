@@ -52,7 +52,7 @@ func (c *Conn) runMerged(batch []*request) {
 func groupByScript(batch []*request) (groups [][]*request) {
 	for _, r := range batch {
 		i := slices.IndexFunc(groups, func(group []*request) bool {
-			return r.Script.merged != nil && group[0].Script == r.Script && len(group[0].Args) == len(r.Args)
+			return r.Script.merged != nil && group[0].Script == r.Script && len(group[0].Args) == len(r.Args) && group[0].Term == r.Term
 		})
 		if i < 0 {
 			i, groups = len(groups), append(groups, nil)
@@ -67,7 +67,7 @@ func merge(ctx context.Context, group []*request) *request {
 	if n == 1 {
 		return first
 	}
-	call := &Call{Script: first.Script.merged, Keys: make([]string, 0, n*(len(first.Keys)+1)), Args: mergeArgs(group)}
+	call := &Call{Script: first.Script.merged, Keys: make([]string, 0, n*(len(first.Keys)+1)), Args: mergeArgs(group), Term: first.Term}
 	for _, r := range group {
 		call.Ack, call.MinAcks = call.Ack || r.Ack, max(call.MinAcks, r.MinAcks)
 		call.Keys = append(call.Keys, r.Keys...)

@@ -57,12 +57,6 @@ func (c *Conn) runPipeline(ctx context.Context, batch []*request, withSource boo
 		_ = pipe.Process(ctx, cmd) // only queues the command
 		return cmd
 	}
-	// Scripts grant only in a known term, which must also last through WAIT.
-	watchTerm := ack && c.Pause > 0 && !batch[0].Renewal
-	var before, wait command
-	if watchTerm {
-		before = add("info", "stats")
-	}
 	clock := c.clockOf(batch[0].target)
 	bound := clock.Bound()
 	boundArg := any(bound.String())
@@ -78,22 +72,20 @@ func (c *Conn) runPipeline(ctx context.Context, batch []*request, withSource boo
 			}
 		}
 	}
+	var wait, replication, stats command
 	if ack {
 		wait = add("wait", replicas, c.ReplicaTimeout.Milliseconds())
 	}
-	after := before
+	watchTerm := slices.ContainsFunc(batch, func(r *request) bool { return r.Ack && r.Term != "" })
 	if watchTerm {
-		after = add("info", "stats")
+		replication, stats = add("info", "replication"), add("info", "stats")
 	}
 	start := time.Now()
 	err := execute(ctx, pipe)
 	c.observeDuration(start)
-	var unacked *Error
-	if ack {
-		unacked = c.waitError(wait, replicas)
-	}
-	if watchTerm && unacked == nil {
-		unacked = resyncError(before, after)
+	term := ""
+	if watchTerm {
+		term = termAfter(replication, stats)
 	}
 	for i, r := range batch {
 		value, cmdErr := commands[i].Result()
@@ -106,7 +98,12 @@ func (c *Conn) runPipeline(ctx context.Context, batch []*request, withSource boo
 		}
 		r.reply = NewReply(value)
 		r.err = cmp.Or(cmdErr, r.appendReadBacks(readBacks[i]))
-		r.reply.Unacked = unacked
+		if r.node != nil {
+			r.reply.Node = r.node.Options().Addr
+		}
+		if r.Ack && ack {
+			r.reply.Acked, r.reply.Unacked = c.acknowledged(r, wait, term)
+		}
 	}
 }
 
@@ -155,16 +152,19 @@ func (r *request) commandArgs(withSource bool, bound any) []any {
 	return append(append(args, r.Args...), bound)
 }
 
-// waitError returns why a WAIT command did not confirm enough replicas, or nil.
-func (c *Conn) waitError(wait command, replicas int) *Error {
+// acknowledged returns how many replicas a WAIT command has confirmed, and why that is not
+// enough for a request, or nil. The term is the primary's after WAIT.
+func (c *Conn) acknowledged(r *request, wait command, term string) (int, *Error) {
 	acked, err := wait.Int()
-	switch {
+	switch replicas := c.replicasFor([]*request{r}); {
 	case isForbidden(err):
-		return &Error{Problem: ProblemPermission, Detail: "replica acknowledgement needs the WAIT command", Err: err}
+		return 0, &Error{Problem: ProblemPermission, Detail: "replica acknowledgement needs the WAIT command", Err: err}
 	case err != nil:
-		return &Error{Problem: ProblemAcknowledgement, Detail: "WAIT failed", Err: err}
+		return 0, &Error{Problem: ProblemAcknowledgement, Detail: "WAIT failed", Err: err}
 	case acked < replicas:
-		return &Error{Problem: ProblemAcknowledgement, Detail: fmt.Sprintf("%d of %d replicas within %v", acked, replicas, c.ReplicaTimeout)}
+		return acked, &Error{Problem: ProblemAcknowledgement, Detail: fmt.Sprintf("%d of %d replicas within %v", acked, replicas, c.ReplicaTimeout)}
+	case r.Term != "" && r.Term != term:
+		return acked, &Error{Problem: ProblemAcknowledgement, Detail: "the primary or its replicas have changed meanwhile"}
 	}
-	return nil
+	return acked, nil
 }

@@ -16,6 +16,10 @@ import (
 type Reply struct {
 	// Unacked is why the replicas did not acknowledge a call with Ack, or nil.
 	Unacked *Error
+	// Acked is how many replicas acknowledged it.
+	Acked int
+	// Node is the address of the cluster node that ran the call.
+	Node string
 	// IsList is false if the reply is a single value, which is read as one field.
 	IsList bool
 
