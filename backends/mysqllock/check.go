@@ -103,8 +103,8 @@ func (c *check) all(ctx context.Context) {
 	}
 	name, version, _ := c.vars.product()
 	c.ok(checkVersion, "%s %s", name, version)
-	if c.passed(c.verifyTable(ctx)) {
-		c.ok(checkSchema, "the table %s has version %d", c.table, SchemaVersion)
+	if t, _, err := c.verifyTable(ctx); c.passed(err) {
+		c.ok(checkSchema, "the table %s has version %d", t, SchemaVersion)
 		if c.passed(c.vars.verify(c.opts.AllowMultiPrimary)) && c.role(ctx) {
 			c.permissions(ctx)
 		}
@@ -138,9 +138,9 @@ func (c *check) role(ctx context.Context) bool {
 func (c *check) permissions(ctx context.Context) {
 	none := c.whereVersion("\xff", "")
 	for _, head := range []string{
-		"INSERT INTO " + c.table + " SELECT * FROM " + c.table + none,
-		"UPDATE " + c.table + " SET version = version, data = data, written = written" + none,
-		"DELETE FROM " + c.table + none,
+		"INSERT INTO " + lockTable + " SELECT * FROM " + lockTable + none,
+		"UPDATE " + lockTable + " SET version = version, data = data, written = written" + none,
+		"DELETE FROM " + lockTable + none,
 	} {
 		if _, err := c.run(ctx, statement{head: head, write: true}); !c.passed(err) {
 			return

@@ -17,7 +17,8 @@
 //
 // # Connections
 //
-// Each statement borrows a connection, and leaves its settings as they were. Locks can
+// Each statement borrows a connection, and leaves its settings as they were. It reaches the
+// same table whichever database the application has selected there. Locks can
 // expire while the application occupies all connections that SetMaxOpenConns allows, so
 // such an application should open a second [sql.DB] for them. After a timeout or a
 // read-only error, the backend closes the pool's idle connections.

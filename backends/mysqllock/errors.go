@@ -83,6 +83,20 @@ func readOnlyError(err error) error {
 	return storeerr.NotApplied(&ServerError{Problem: ProblemReadOnly, Detail: "the server is a replica or is read-only; connect to the primary", Err: err})
 }
 
+// errSession marks a state that the application has left on one connection, and that the
+// backend cannot set aside. Other connections of the pool may work.
+var errSession = errors.New("the pool has a connection")
+
+func sessionError(state string) error {
+	return storeerr.NotApplied(fmt.Errorf("%s: %w %s", pkg, errSession, state))
+}
+
+var (
+	errOpenTransaction = sessionError("with an open transaction; begin transactions with DB.BeginTx, not with a BEGIN statement")
+	errTemporaryTable  = sessionError("on which a temporary table hides the lock table; give that table another name")
+	errLockedTables    = sessionError("that has locked tables; run LOCK TABLES on a sql.Conn, and unlock them before you close it")
+)
+
 // Error numbers that are needed in several places.
 const (
 	erDuplicateKey = 1062
@@ -102,6 +116,12 @@ func hasNumber(err error, numbers ...uint16) bool { return slices.Contains(numbe
 // lostRace reports a deadlock, a row or table that changed under the statement, or a
 // conflict in a replication group.
 func lostRace(err error) bool { return hasNumber(err, 1213, 1020, 1412, 3101) }
+
+// mayBlameSession reports a statement that failed its guard, or before it: on the columns of
+// a temporary table, or on a database's name in another character set.
+func mayBlameSession(err error) bool {
+	return hasNumber(err, erOutOfRange, 1054, 1044, 1049, 1064, 1142, 1146, 1300)
+}
 
 // tooManyConnections reports the connection limit of the server or the account.
 func tooManyConnections(err error) bool { return hasNumber(err, 1040, 1203, 1226) }
@@ -127,6 +147,10 @@ func classify(ctx context.Context, err error) error {
 		return problem(ProblemTLS, err, "add tls=true to the URL")
 	case 1036, 1290, 1792, 1836, 1874:
 		return readOnlyError(err)
+	case 1137:
+		return errTemporaryTable
+	case 1099, 1100, 1223:
+		return errLockedTables
 	}
 	switch {
 	case tooManyConnections(err):
@@ -175,5 +199,8 @@ func notSent(ctx context.Context, err error) error {
 	case err.Error() == "sql: database is closed":
 		return fmt.Errorf("%w: %s: the application has closed its sql.DB", driver.ErrClosed, pkg)
 	}
-	return storeerr.NotApplied(classify(ctx, err))
+	return notRun(ctx, err)
 }
+
+// notRun classifies a failure that came before the statement itself.
+func notRun(ctx context.Context, err error) error { return storeerr.NotApplied(classify(ctx, err)) }

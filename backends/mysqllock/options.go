@@ -11,8 +11,9 @@ import (
 // Options configures a backend. Nil means the defaults, and so does the zero value of
 // each field. Clients exclude each other only if they use the same Table and Prefix.
 type Options struct {
-	// Table is NAME, in the connection's database, or DATABASE.NAME. Each part has up to
-	// 64 ASCII letters, digits and characters of "_-$". Defaults to "dlm_locks".
+	// Table is NAME or DATABASE.NAME. Each part has up to 64 ASCII letters, digits and
+	// characters of "_-$". Defaults to "dlm_locks". The default database is that of the DSN,
+	// or else the one that is selected at the first call. USE does not change it.
 	Table string
 	// Prefix separates sets of locks within the table. Up to 128 bytes of UTF-8. Defaults
 	// to none.
@@ -63,4 +64,5 @@ func (o *Options) withDefaults() (opts Options, err error) {
 	return opts, err
 }
 
+// quotedTable is for statements that an administrator runs.
 func (o *Options) quotedTable() string { return "`" + strings.Replace(o.Table, ".", "`.`", 1) + "`" }

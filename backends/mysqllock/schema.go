@@ -3,6 +3,7 @@ package mysqllock
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -37,12 +38,12 @@ func SchemaSQL(opts *Options) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return o.createStatement() + ";\n", nil
+	return createStatement(o.quotedTable()) + ";\n", nil
 }
 
-func (o *Options) createStatement() string {
+func createStatement(quotedTable string) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "CREATE TABLE IF NOT EXISTS %s (\n", o.quotedTable())
+	fmt.Fprintf(&b, "CREATE TABLE IF NOT EXISTS %s (\n", quotedTable)
 	for _, c := range columns {
 		fmt.Fprintf(&b, "  %s %s NOT NULL,\n", c.name, strings.ToUpper(c.kind))
 	}
@@ -96,26 +97,32 @@ func CreateSchema(ctx context.Context, db *sql.DB, opts *Options) error {
 }
 
 func (s *store) createSchema(ctx context.Context) error {
-	if err := s.verifyTable(ctx); problemOf(err) != ProblemNoSchema {
+	t, _, err := s.verifyTable(ctx)
+	if problemOf(err) != ProblemNoSchema {
 		return err
 	}
-	if err := s.administer(ctx, s.opts.createStatement(), "CREATE on the database"); err != nil {
+	if err := s.administer(ctx, createStatement(t.String()), "CREATE on the database", t.overrides()...); err != nil {
 		return fmt.Errorf("creating the table: %w", err)
 	}
-	return s.verifyTable(ctx)
+	_, _, err = s.verifyTable(ctx)
+	return err
 }
 
 // administer runs DDL, but not on a replica, where an administrator could.
-func (s *store) administer(ctx context.Context, text, privilege string) error {
+func (s *store) administer(ctx context.Context, text, privilege string, overrides ...override) error {
 	return s.withConn(ctx, func(ctx context.Context, c *sql.Conn) error {
-		row, err := queryRow(ctx, c, "SELECT "+isReadOnly+" LIMIT 1"+toPrimary)
+		row, changes, err := readSession(ctx, c, append(overrides, binaryLog), isReadOnly)
 		if err != nil {
 			return err
 		}
 		if row[0] == "1" {
 			return readOnlyError(nil)
 		}
-		if _, err = c.ExecContext(ctx, text); problemOf(classify(ctx, err)) == ProblemPermission {
+		err = withChanges(ctx, c, changes, func() error {
+			_, err := c.ExecContext(ctx, text)
+			return err
+		})
+		if problemOf(classify(ctx, err)) == ProblemPermission {
 			return problem(ProblemPermission, err, "use an account that has %s", privilege)
 		}
 		return err
@@ -125,48 +132,73 @@ func (s *store) administer(ctx context.Context, text, privilege string) error {
 // oracleTypes undoes MariaDB's sql_mode=ORACLE.
 var oracleTypes = strings.NewReplacer("raw(", "varbinary(", "blob(16777215)", "mediumblob")
 
-// verifyTable refuses a table that could lose a write, or confuse two keys.
-func (s *store) verifyTable(ctx context.Context) error {
-	found, err := s.query(ctx, "SHOW COLUMNS FROM "+s.table)
-	if err != nil {
-		return err
+// verifyTable refuses a table that could lose a write, or confuse two keys. It returns the
+// table's name and the server's variables as far as it has found them, also with an error.
+func (s *store) verifyTable(ctx context.Context) (t table, vars variables, err error) {
+	err = s.withConn(ctx, func(ctx context.Context, c *sql.Conn) (err error) {
+		if t, err = s.locate(ctx, c); err != nil {
+			return err
+		}
+		listing, changes, err := readSession(ctx, c, append(t.overrides(), allRows), t.listing())
+		if err != nil {
+			return err
+		}
+		return withChanges(ctx, c, changes, func() (err error) {
+			if vars, err = readVariables(ctx, c); err != nil {
+				return err
+			}
+			found, err := queryRows(ctx, c, "SHOW COLUMNS FROM "+t.String())
+			if err == nil && listing[0] == "" { // another client may just have created the table
+				listing, _, err = readSession(ctx, c, nil, t.listing())
+			}
+			if err != nil {
+				return err
+			}
+			err = t.verify(listing[0], found)
+			if err != nil && errors.Is(t.refuseTemporary(ctx, c), errTemporaryTable) {
+				return errTemporaryTable
+			}
+			return err
+		})
+	})
+	return t, vars, err
+}
+
+// listing is a subquery for the table's engine and comment.
+func (t table) listing() string {
+	return "(SELECT CONCAT_WS(' ', ENGINE, TABLE_COMMENT) FROM information_schema.TABLES " +
+		"WHERE TABLE_SCHEMA = _utf8mb4 " + literal(t.database) + " AND TABLE_NAME = '" + t.name + "' LIMIT 1)"
+}
+
+// verify takes the table's listing, and the result of SHOW COLUMNS.
+func (t table) verify(listing string, found [][]string) error {
+	if listing == "" {
+		return storeerr.NotApplied(fmt.Errorf("%s: information_schema does not list %s; a proxy may have asked a lagging replica", pkg, t))
 	}
-	database, name := "DATABASE()", s.opts.Table
-	if before, after, ok := strings.Cut(name, "."); ok {
-		database, name = "'"+before+"'", after
-	}
-	rows, err := s.query(ctx, "SELECT (SELECT CONCAT_WS(' ', ENGINE, TABLE_COMMENT) FROM information_schema.TABLES WHERE TABLE_SCHEMA = "+
-		database+" AND TABLE_NAME = '"+name+"' LIMIT 1) LIMIT 1"+toPrimary)
-	if err != nil {
-		return err
-	}
-	if len(rows) == 0 || rows[0][0] == "" {
-		return storeerr.NotApplied(fmt.Errorf("%s: information_schema does not list %s; a proxy may have asked a lagging replica", pkg, s.table))
-	}
-	engine, comment, _ := strings.Cut(rows[0][0], " ")
+	engine, comment, _ := strings.Cut(listing, " ")
 	number, ours := strings.CutPrefix(comment, commentPrefix)
 	switch version, _ := strconv.Atoi(number); {
 	case !ours || version < 1:
 		return problem(ProblemWrongTable, nil, "%s is not dlm's, as its comment is not '%s%d'; choose another name "+
-			"(table= in the URL, Options.Table in Go)", s.table, commentPrefix, SchemaVersion)
+			"(table= in the URL, Options.Table in Go)", t, commentPrefix, SchemaVersion)
 	case version > SchemaVersion:
-		return problem(ProblemSchemaVersion, nil, "%s has version %d, but this program supports %d; upgrade dlm", s.table, version, SchemaVersion)
+		return problem(ProblemSchemaVersion, nil, "%s has version %d, but this program supports %d; upgrade dlm", t, version, SchemaVersion)
 	case !strings.EqualFold(engine, "InnoDB"):
-		return problem(ProblemWrongTable, nil, "%s uses the engine %s; run ALTER TABLE %[1]s ENGINE = InnoDB", s.table, engine)
+		return problem(ProblemWrongTable, nil, "%s uses the engine %s; run ALTER TABLE %[1]s ENGINE = InnoDB", t, engine)
 	}
 	for _, c := range columns {
 		if !slices.ContainsFunc(found, func(row []string) bool {
 			return row[0] == c.name && oracleTypes.Replace(row[1]) == c.kind && (row[3] == "PRI") == c.key
 		}) {
-			return s.changedTable("the column " + c.name + " is not " + strings.ToUpper(c.kind) + ", or the primary key differs")
+			return t.changed("the column " + c.name + " is not " + strings.ToUpper(c.kind) + ", or the primary key differs")
 		}
 	}
 	if len(found) != len(columns) {
-		return s.changedTable("it has further columns")
+		return t.changed("it has further columns")
 	}
 	return nil
 }
 
-func (s *store) changedTable(how string) error {
-	return problem(ProblemWrongTable, nil, "%s was changed: %s; restore the definition that `dlm schema print` shows", s.table, how)
+func (t table) changed(how string) error {
+	return problem(ProblemWrongTable, nil, "%s was changed: %s; restore the definition that `dlm schema print` shows", t, how)
 }

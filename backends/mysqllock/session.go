@@ -37,15 +37,33 @@ func (p *pool) withConn(ctx context.Context, use func(context.Context, *sql.Conn
 	if purpose, _ := intent.Of(ctx); !purpose.Repeats.IsZero() {
 		p.avoidSilentConnections(purpose.Repeats)
 	}
-	c, err := p.borrow(ctx)
-	if err != nil {
-		return err
+	// The pool lends the connection that it got back last. One that is of no use is therefore
+	// kept until the end, or every statement would get it. The last try gets a new one.
+	for idle := p.db.Stats().Idle; ; idle-- {
+		c, err := p.borrow(ctx)
+		if err != nil {
+			return err
+		}
+		defer c.Close()
+		err = p.useConn(ctx, c, use)
+		if !errors.Is(err, errSession) || idle < 0 || p.exhausted() {
+			return err
+		}
 	}
-	defer c.Close()
+}
+
+// exhausted reports whether a caller would have to wait for a connection.
+func (p *pool) exhausted() bool {
+	stats := p.db.Stats()
+	return stats.MaxOpenConnections > 0 && stats.InUse >= stats.MaxOpenConnections
+}
+
+func (p *pool) useConn(ctx context.Context, c *sql.Conn, use func(context.Context, *sql.Conn) error) error {
 	generation, start := p.generation.Load(), time.Now()
 	ctx, end := p.statements.begin(ctx)
 	defer end()
-	if err = classify(ctx, use(ctx, c)); err == nil {
+	err := classify(ctx, use(ctx, c))
+	if err == nil {
 		p.statements.markAnswered()
 		return nil
 	}
@@ -90,11 +108,17 @@ func discard(c *sql.Conn) {
 	_ = c.Raw(func(any) error { return sqldriver.ErrBadConn }) // it returns that error
 }
 
-// query runs a statement that needs no guard.
+// query runs a statement that needs no guard, and returns all its rows.
 func (p *pool) query(ctx context.Context, text string) (rows [][]string, err error) {
-	err = p.withConn(ctx, func(ctx context.Context, c *sql.Conn) (err error) {
-		rows, err = queryRows(ctx, c, text)
-		return err
+	err = p.withConn(ctx, func(ctx context.Context, c *sql.Conn) error {
+		_, changes, err := readSession(ctx, c, []override{allRows})
+		if err != nil {
+			return err
+		}
+		return withChanges(ctx, c, changes, func() (err error) {
+			rows, err = queryRows(ctx, c, text)
+			return err
+		})
 	})
 	return rows, err
 }

@@ -70,7 +70,7 @@ func (p *pool) avoidSilentConnections(sent time.Time) {
 	if p.statements.silentSince(sent) {
 		p.closeIdle()
 	}
-	if stats := p.db.Stats(); stats.MaxOpenConnections > 0 && stats.InUse >= stats.MaxOpenConnections {
+	if p.exhausted() {
 		p.statements.timeOutOldest(time.Since(sent) / 10 * 9) // it took a moment to get its connection
 	}
 }

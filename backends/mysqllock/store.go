@@ -1,6 +1,7 @@
 package mysqllock
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"encoding/hex"
@@ -10,7 +11,6 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
-	"time"
 
 	"github.com/go-dlm/dlm/driver/cas"
 	"github.com/go-dlm/dlm/internal/backend/intent"
@@ -20,8 +20,9 @@ import (
 // store implements [cas.Store].
 type store struct {
 	*pool
-	opts  Options
-	table string // quoted
+	opts Options
+	// private is set before the first call if nothing else uses the pool.
+	private bool
 
 	verifying chan struct{}         // a mutex for the first call
 	guard     atomic.Pointer[guard] // nil until the server and the table are verified
@@ -33,7 +34,7 @@ func newStore(db *sql.DB, opts *Options) (*store, error) {
 		return nil, pkg.Invalidf("db is nil")
 	}
 	o, err := opts.withDefaults()
-	return &store{pool: &pool{db: db}, opts: o, table: o.quotedTable(), verifying: make(chan struct{}, 1)}, err
+	return &store{pool: &pool{db: db}, opts: o, verifying: make(chan struct{}, 1)}, err
 }
 
 // literal encodes bytes so that no character set or sql_mode changes their meaning. With
@@ -44,31 +45,20 @@ func (s *store) matchKey(key string) string {
 	return "prefix = " + literal(s.opts.Prefix) + " AND lock_key = " + literal(key)
 }
 
-// Times are read as numbers, which no time zone or driver setting changes.
-const (
-	writtenMicros = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', written)"
-	nowMicros     = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))"
-)
+// serverID names the server. On MariaDB, a session can have another value.
+const serverID = "@@GLOBAL.server_id"
 
 // toPrimary ends a read, so that proxies send it to the primary. It locks no row of a
 // subquery: a holder's renewal must not queue behind the polls of its waiters.
 const toPrimary = " FOR UPDATE"
 
-// parseMicros returns the zero time for NULL.
-func parseMicros(text string) time.Time {
-	micros, err := strconv.ParseInt(text, 10, 64)
-	if err != nil {
-		return time.Time{}
-	}
-	return time.UnixMicro(micros)
-}
-
 // Get yields the time even if there is no row. A derived table would be written to disk.
 func (s *store) Get(ctx context.Context, key string) (cas.Record, error) {
 	r, err := s.run(ctx, statement{
-		head: "SELECT " + nowMicros + ", (SELECT CONCAT_WS(' ', version, COALESCE(" + writtenMicros + ", 'none'), data) FROM " + s.table +
-			" WHERE " + s.matchKey(key) + "), @@server_id FROM DUAL WHERE ",
-		tail: " LIMIT 1" + toPrimary,
+		head: "SELECT " + nowMicros + ", (SELECT CONCAT_WS(' ', version, COALESCE(" + writtenMicros + ", 'none'), data) FROM " + lockTable +
+			" WHERE " + s.matchKey(key) + "), " + serverID + " FROM DUAL WHERE ",
+		tail:     " LIMIT 1" + toPrimary,
+		fromDual: true,
 	})
 	if err != nil {
 		return cas.Record{}, err
@@ -110,10 +100,10 @@ func (s *store) Put(ctx context.Context, version string, w cas.Write) (cas.Recor
 	var head string
 	if version == "" {
 		server = s.serverName(s.server.Load())
-		head = "INSERT INTO " + s.table + " (prefix, lock_key, version, data, written) SELECT " + literal(s.opts.Prefix) + ", " +
-			literal(w.Key) + ", " + id + ", " + data + ", UTC_TIMESTAMP(6) FROM DUAL WHERE "
+		head = "INSERT INTO " + lockTable + " (prefix, lock_key, version, data, written) SELECT " + literal(s.opts.Prefix) + ", " +
+			literal(w.Key) + ", " + id + ", " + data + ", " + nowWritten + " FROM DUAL WHERE "
 	} else {
-		head = "UPDATE " + s.table + " SET version = " + id + ", data = " + data + ", written = UTC_TIMESTAMP(6)" + s.whereVersion(w.Key, version)
+		head = "UPDATE " + lockTable + " SET version = " + id + ", data = " + data + ", written = " + nowWritten + s.whereVersion(w.Key, version)
 	}
 	if err := s.changeRow(ctx, head, server); err != nil {
 		return cas.Record{}, err
@@ -123,7 +113,7 @@ func (s *store) Put(ctx context.Context, version string, w cas.Write) (cas.Recor
 
 func (s *store) Delete(ctx context.Context, key, version string) error {
 	version, _, _ = strings.Cut(version, " ")
-	return s.changeRow(ctx, "DELETE FROM "+s.table+s.whereVersion(key, version), "")
+	return s.changeRow(ctx, "DELETE FROM "+lockTable+s.whereVersion(key, version), "")
 }
 
 func (s *store) whereVersion(key, version string) string {
@@ -143,7 +133,7 @@ func (s *store) List(ctx context.Context, prefix, after string, limit int) ([]ca
 	r, err := s.run(ctx, statement{
 		head: fmt.Sprintf("SELECT lock_key, version, data, %s, %s FROM (SELECT lock_key, version, data, written FROM %s "+
 			"WHERE prefix = %s AND lock_key > %s AND lock_key >= %s AND lock_key < %s AND ",
-			writtenMicros, nowMicros, s.table, literal(s.opts.Prefix), literal(after), literal(prefix), literal(prefix+"\xff")), // UTF-8 has no such byte
+			writtenMicros, nowMicros, lockTable, literal(s.opts.Prefix), literal(after), literal(prefix), literal(prefix+"\xff")), // UTF-8 has no such byte
 		tail: fmt.Sprintf(" ORDER BY lock_key LIMIT %d) AS page LIMIT %[1]d", limit) + toPrimary,
 	})
 	if err != nil {
@@ -187,16 +177,13 @@ func (s *store) verified(ctx context.Context) (*guard, error) {
 	if g := s.guard.Load(); g != nil {
 		return g, nil
 	}
-	vars, err := s.readVariables(ctx)
-	if err == nil {
-		err = vars.verify(s.opts.AllowMultiPrimary)
-	}
-	if err == nil {
-		err = s.verifyTable(ctx)
+	t, vars, err := s.verifyTable(ctx)
+	if vars != nil {
+		err = cmp.Or(vars.verify(s.opts.AllowMultiPrimary), err)
 	}
 	if err != nil {
 		return nil, storeerr.NotApplied(err)
 	}
-	s.guard.Store(newGuard(vars))
+	s.guard.CompareAndSwap(nil, newGuard(t, vars, !s.private)) // a repeat may have been faster
 	return s.guard.Load(), nil
 }

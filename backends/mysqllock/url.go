@@ -260,6 +260,9 @@ func (m *mysqlURL) open(ctx context.Context) (driver.Backend, error) {
 		}
 	}
 	b, err := New(db, &m.opts)
+	if err == nil {
+		b.store.private = true
+	}
 	return storeurl.Adopt(b, err, func() error {
 		_ = db.Close() // it reports connections that were broken already
 		return nil

@@ -2,6 +2,7 @@ package mysqllock
 
 import (
 	"context"
+	"database/sql"
 	"strings"
 
 	"github.com/go-dlm/dlm/internal/backend/doctor"
@@ -12,19 +13,26 @@ import (
 type variables map[string]string
 
 func (p *pool) show(ctx context.Context, text string) (variables, error) {
-	rows, err := p.query(ctx, text)
+	return parseVariables(p.query(ctx, text))
+}
+
+// parseVariables takes the result of SHOW.
+func parseVariables(rows [][]string, err error) (variables, error) {
+	if err != nil {
+		return nil, err
+	}
 	v := variables{}
 	for _, row := range rows {
 		// MySQL 8.0.26 renamed the variables of semi-synchronous replication.
 		name := strings.Replace(strings.ToLower(row[0]), "_sync_master_", "_sync_source_", 1)
 		v[name] = row[1]
 	}
-	return v, err
+	return v, nil
 }
 
-func (p *pool) readVariables(ctx context.Context) (variables, error) {
-	return p.show(ctx, "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('version', 'binlog_format', 'wsrep_on', 'wsrep_provider', "+
-		"'group_replication_group_name', 'group_replication_single_primary_mode')")
+func readVariables(ctx context.Context, c *sql.Conn) (variables, error) {
+	return parseVariables(queryRows(ctx, c, "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('version', 'binlog_format', 'wsrep_on', 'wsrep_provider', "+
+		"'group_replication_group_name', 'group_replication_single_primary_mode')"))
 }
 
 func (v variables) mariaDB() bool { return strings.Contains(v["version"], "MariaDB") }

@@ -4,22 +4,22 @@ var mysqlMutants = []mutant{
 	{
 		name: "mysql/uncommitted-write-counts",
 		file: "backends/mysqllock/guard.go",
-		old:  "g.failIfAny = failIf(isReadOnly, isManualCommit, ",
-		new:  "g.failIfAny = failIf(isReadOnly, ",
+		old:  "[]override{autocommit, binaryLog}",
+		new:  "[]override{binaryLog}",
 		pkg:  "./tests/mysqllock", test: "^TestMariaDB$/^Settings$/^autocommit$",
 	},
 	{
 		name: "mysql/administrator-writes-to-a-demoted-primary",
 		file: "backends/mysqllock/guard.go",
-		old:  "failIf(isReadOnly, isManualCommit, isChained, g.isStatementLog)",
-		new:  "failIf(isManualCommit, isChained, g.isStatementLog)",
+		old:  "unusual := []string{isReadOnly, ",
+		new:  "unusual := []string{",
 		pkg:  "./tests/mysqllock", test: "^TestReplicatedMariaDB$/^Demotion$",
 	},
 	{
 		name: "mysql/killed-commit-counts",
 		file: "backends/mysqllock/guard.go",
-		old:  "if g.mariaDB && st.write {",
-		new:  "if g.mariaDB && st.write && false {",
+		old:  " || g.mariaDB && st.write {",
+		new:  " {",
 		pkg:  "./tests/mysqllock", test: "^TestReplicatedMariaDB$/^SemiSync$",
 	},
 }

@@ -30,6 +30,7 @@ func testReplicated(t *testing.T, start product) {
 		run  func(f, replica *fixture)
 	}{
 		{"BinlogFormats", testBinlogFormats},
+		{"UnloggedSession", testUnloggedSession},
 		{"Replica", testReplica},
 		{"Demotion", testDemotion},
 		{"SplittingProxy", testSplittingProxy},
@@ -73,6 +74,26 @@ func testBinlogFormats(f, replica *fixture) {
 	}
 	replica.server.CatchUp(f.server)
 	const all = "SELECT * FROM dlm_locks ORDER BY prefix, lock_key"
+	if got, want := fmt.Sprint(replica.do(all)), fmt.Sprint(f.do(all)); got != want {
+		f.Errorf("the replica has\n%s\nand the primary\n%s", got, want)
+	}
+}
+
+// A grant that no replica receives would not survive a failover.
+func testUnloggedSession(f, replica *fixture) {
+	states := []string{"sql_log_bin = 0", "sql_log_bin = 0, autocommit = 0", "binlog_format = STATEMENT, timestamp = 1000000000"}
+	if f.server.MariaDB {
+		states = append(states, "skip_replication = 1", fmt.Sprint("server_id = ", replica.server.Port()))
+		replica.do("STOP REPLICA; SET GLOBAL replicate_events_marked_for_skip = FILTER_ON_SLAVE; START REPLICA")
+	}
+	for _, state := range states {
+		db := f.singleConnection()
+		f.exec(db, "SET "+state)
+		f.Granted(f.over(db), request(state, "a"))
+		f.Refused(f.backend(), request(state, "b"))
+	}
+	replica.server.CatchUp(f.server)
+	all := "SELECT * FROM dlm_locks WHERE prefix = '" + f.opts.Prefix + "' ORDER BY lock_key"
 	if got, want := fmt.Sprint(replica.do(all)), fmt.Sprint(f.do(all)); got != want {
 		f.Errorf("the replica has\n%s\nand the primary\n%s", got, want)
 	}

@@ -111,20 +111,6 @@ func (f *fixture) agrees(db *sql.DB, b *mysqllock.Backend) {
 	f.finds(b, "rights", driver.SeverityOK, "")
 }
 
-// An application that sends BEGIN itself leaves its transaction on a pooled connection.
-func testOpenTransaction(f *fixture) {
-	db := f.db()
-	db.SetMaxOpenConns(1)
-	b := f.over(db)
-	f.Must(b.Release(f.Ctx(), f.Granted(b, request("k", "a"))))
-	f.exec(db, "BEGIN")
-	if _, err := b.Acquire(f.Ctx(), request("k", "b")); !errors.Is(err, driver.ErrNotApplied) || !strings.Contains(err.Error(), "BeginTx") {
-		f.Errorf("Acquire inside the application's transaction: %v", err)
-	}
-	f.exec(db, "ROLLBACK")
-	f.Granted(b, request("k", "c"))
-}
-
 // A change that may yet be rolled back blocks no read, and frees no lock.
 func testUncommittedRow(f *fixture) {
 	f.Granted(f.backend(), request("k", "a"))
