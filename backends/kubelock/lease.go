@@ -129,7 +129,8 @@ func (l *lease) record(key string, now time.Time) (cas.Record, error) {
 	delete(r.Annotations, keyAnnotation)
 	delete(r.Annotations, recordAnnotation)
 	version, err := json.Marshal(r)
-	return cas.Record{Key: key, Data: []byte(data), Version: string(version), Written: l.written(), Now: now}, err
+	// A backup tool creates the Lease again, with an older record and another UID.
+	return cas.Record{Key: key, Data: []byte(data), Version: string(version), Server: r.UID, Written: l.written(), Now: now}, err
 }
 
 // written returns the server's time of the record's last write, or zero. Our entry

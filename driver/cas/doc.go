@@ -31,7 +31,8 @@
 //
 // A key draws its tokens in blocks from the record [FloorKey], so they keep rising after
 // the key's record is deleted. The floor never lags behind the store's clock, in Unix
-// microseconds. Only if it is deleted too do tokens depend on that clock.
+// microseconds. Only if it is deleted too, or restored from a backup, do tokens depend on
+// that clock.
 //
 // docs/BACKENDS.md shows how to write an adapter.
 package cas

@@ -55,7 +55,7 @@ type timer struct {
 	// Serial changes whenever the timer is restarted.
 	Serial string `json:"serial"`
 	// Due is the end by the store's clock, or later, in Unix nanoseconds. It is 0 until a
-	// client that has seen the time of the write writes again.
+	// client that has seen the time of the write writes again. A block has it from the start.
 	Due int64 `json:"due,omitempty"`
 
 	deadline time.Duration // the end on this backend's clock, or later

@@ -31,7 +31,7 @@ type key struct {
 	waiters       map[string]waiter // by owner
 	stopFollowing context.CancelFunc
 
-	// Only the writer uses these fields.
+	// These fields belong to the writer while it runs.
 	doubt string // a version that a write with an unknown outcome may yet replace
 	spare reservation
 }
@@ -108,6 +108,9 @@ func (b *Backend) submit(ctx context.Context, name string, calls []*call) (*key,
 		k = &key{b: b, name: name, hurry: make(chan struct{}, 1), overdue: make(chan struct{}, 1)}
 		b.keys[name] = k
 		b.cleaning = b.cleaning || b.tasks.Go(b.clean)
+	}
+	if !k.writing && b.now()-k.used > lingerTime {
+		k.spare = reservation{} // it was kept for a retry; others may have granted higher tokens since
 	}
 	for _, c := range calls {
 		//lint:ignore fatcontext it is stored, not wrapped

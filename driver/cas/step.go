@@ -24,6 +24,8 @@ type step struct {
 	// has a timer that this step started.
 	entries map[string]entry
 	block   block
+	// newBlock is set if block has just been reserved.
+	newBlock bool
 	// firstToken is the table's last token before any call.
 	firstToken int64
 	called     time.Duration // when the current call was made
@@ -37,7 +39,8 @@ func (b *Backend) newStep(key string, v *view, spare reservation) *step {
 	s := &step{Table: memtable.New(), b: b, key: key, from: v, now: b.now(), block: v.Block, entries: make(map[string]entry)}
 	s.rules = lockrules.Step{Table: s, Now: s.now, Quota: lockrules.Unlimited{}, Notify: s.notify}
 	s.LastToken, s.LastTicket = v.LastToken, v.LastTicket
-	if spare.incarnation == v.Incarnation && spare.first > v.LastToken && spare.Server == v.server {
+	if spare.fits(v) {
+		s.newBlock = true
 		s.block, s.LastToken, s.LastTicket = spare.block, spare.first-1, max(v.LastTicket, spare.first-1)
 	}
 	s.firstToken = s.LastToken
@@ -56,6 +59,7 @@ func (b *Backend) newStep(key string, v *view, spare reservation) *step {
 		// Other clients may count a later deadline, and must not renew what we call expired.
 		if s.Find(key, e.Owner) == nil {
 			s.changed = true
+			s.noteExpiry(e)
 			if e.Unconfirmed {
 				s.callRoll()
 			}
@@ -131,14 +135,6 @@ func (s *step) setExpiry(r *lockrules.Record, expires time.Duration) {
 	to.Expires = expires
 	s.Table.Update(r, to)
 	s.entries[r.Owner] = entry{}
-}
-
-// missingTokens returns how many tokens the step has granted, if its block lacks any of them.
-func (s *step) missingTokens() int64 {
-	if s.LastToken > s.block.Last || s.block.deadline <= s.now || s.block.Server != s.from.server {
-		return s.LastToken - s.firstToken
-	}
-	return 0
 }
 
 func (s *step) describe() driver.KeyInfo { return lockrules.Describe(s.key, s.Records(s.key), s.now) }

@@ -64,9 +64,10 @@ type Record struct {
 	// the store's time of the response, or earlier. They let a new process see that a
 	// lease has expired. Either is zero if it is unknown; never use the client's clock.
 	Written, Now time.Time
-	// Server names the server that responded, in a store whose failover can lose writes. A
-	// key then draws new tokens after a failover, so they keep rising by the clock. A
-	// version from one server must not match on another. Only Get sets it.
+	// Server is a name that changes when the record may have lost writes, such as that of the
+	// server in a store whose failover can lose them. A key then draws new tokens, so they
+	// keep rising by the clock. A version must not match under another name. Put may leave
+	// it empty if it is that of the last Get.
 	Server string
 }
 

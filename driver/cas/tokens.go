@@ -11,20 +11,7 @@ import (
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
-const (
-	// blockSize is small, so that the floor does not outrun the clock.
-	blockSize = 256
-	// blockLife keeps tokens near the clock, so that they rise after a restore from a backup.
-	blockLife = time.Minute
-	maxToken  = 1<<53 - 1
-)
-
-// reservation is a block that is not yet in its record.
-type reservation struct {
-	incarnation string
-	first       int64
-	block
-}
+const maxToken = 1<<53 - 1
 
 // tokenSource lets the keys of one backend share a write of the floor.
 type tokenSource struct {
@@ -38,7 +25,9 @@ type tokenSource struct {
 
 type tokenRequest struct {
 	above, count int64
-	first        int64 // the result; read and written during a turn
+	// The results are read and written during a turn.
+	first int64
+	at    time.Time // by the store's clock
 }
 
 // reserve returns a block of at least count tokens for the record of v. They are above
@@ -65,7 +54,7 @@ func (b *Backend) reserve(ctx context.Context, v *view, count int64, overdue <-c
 			return reservation{}, err
 		}
 	}
-	life := timer{Serial: newID(), deadline: b.now() + blockLife}
+	life := timer{Serial: newID(), Due: request.at.Add(blockLife + b.opts.ClockResolution).UnixNano(), deadline: b.now() + blockLife}
 	return reservation{v.Incarnation, request.first, block{request.first + request.count - 1, v.server, life}}, nil
 }
 
@@ -119,7 +108,7 @@ func (b *Backend) raiseFloor(ctx context.Context) error {
 		return err
 	}
 	for i, r := range requests {
-		r.first = firsts[i]
+		r.first, r.at = firsts[i], time.UnixMicro(now)
 	}
 	if sweep {
 		b.sweeps.Go(func() { b.sweep(time.UnixMicro(lastSweep)) })

@@ -13,6 +13,8 @@ type view struct {
 	version, server string
 	// The version was the latest at some time between asked and seen.
 	asked, seen time.Duration
+	// unfamiliar is set if this backend knows no earlier version of the record.
+	unfamiliar bool
 }
 
 // read returns the latest view of a key. previous is an earlier one, or nil.
@@ -38,6 +40,7 @@ func (b *Backend) newView(rec Record, asked time.Duration, previous *view) (_ *v
 	}
 	if previous != nil && previous.version == rec.Version {
 		v.state = previous.state
+		b.judgeBlock(v, rec, previous)
 		return v, nil
 	}
 	if v.state, err = decodeState(b.name, rec); err != nil {
@@ -70,6 +73,7 @@ func (b *Backend) newView(rec Record, asked time.Duration, previous *view) (_ *v
 			e.deadline = max(e.deadline, v.seen+left)
 		}
 	}
+	b.judgeBlock(v, rec, previous)
 	return v, nil
 }
 

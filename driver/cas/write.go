@@ -1,6 +1,7 @@
 package cas
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math/rand/v2"
@@ -221,6 +222,9 @@ func (k *key) markSent(a *attempt) bool {
 }
 
 func (k *key) apply(a *attempt, v *view) *step {
+	if !k.spare.fits(v) { // it would fit again after a restore
+		k.spare = reservation{}
+	}
 	s := k.b.newStep(k.name, v, k.spare)
 	a.view, a.at, a.results = v, s.now, make([]result, len(a.calls))
 	for i, c := range a.calls {
@@ -266,14 +270,16 @@ func (k *key) refresh(a *attempt) (*view, error) {
 func (k *key) put(ctx context.Context, from *view, next state, info driver.KeyInfo) (*view, error) {
 	asked := k.b.now()
 	rec, err := k.b.write(ctx, k.overdue, from.version, Write{Key: k.name, Data: encode(&next), ID: next.Write, Info: info})
+	if errors.Is(err, ErrConflict) || storeerr.HadNoEffect(err) {
+		return nil, err
+	}
+	k.spare = reservation{} // it may be in the record now, where any client can use it up
 	if err != nil {
-		if !errors.Is(err, ErrConflict) && !storeerr.HadNoEffect(err) {
-			k.doubt = from.version
-		}
+		k.doubt = from.version
 		return nil, err
 	}
 	k.b.stamp(&next, rec.Written)
-	v := &view{state: next, version: rec.Version, server: from.server, asked: asked, seen: k.b.now()}
+	v := &view{state: next, version: rec.Version, server: cmp.Or(rec.Server, from.server), asked: asked, seen: k.b.now()}
 	k.install(v)
 	return v, nil
 }

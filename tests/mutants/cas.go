@@ -4,24 +4,24 @@ package main
 var casMutants = []mutant{
 	{
 		name: "cas/tokens-leave-their-block",
-		file: "driver/cas/step.go",
+		file: "driver/cas/blocks.go",
 		old:  "s.LastToken > s.block.Last || ",
 		new:  "",
 		pkg:  "./driver/cas", test: "^TestTokensStayWithinTheirBlocks$",
 	},
 	{
 		name: "cas/block-outlives-its-record",
-		file: "driver/cas/step.go",
-		old:  "spare.incarnation == v.Incarnation && spare.first > v.LastToken",
-		new:  "spare.first > v.LastToken",
+		file: "driver/cas/blocks.go",
+		old:  "r.incarnation == v.Incarnation && ",
+		new:  "",
 		pkg:  "./driver/cas", test: "^TestTokensRiseAfter(Damage|DelayedCreation)$",
 	},
 	{
 		name: "cas/block-outlives-a-failover",
-		file: "driver/cas/step.go",
+		file: "driver/cas/blocks.go",
 		old:  " || s.block.Server != s.from.server",
 		new:  "",
-		pkg:  "./driver/cas", test: "^TestTokensRiseAfterDamage$",
+		pkg:  "./driver/cas", test: "^TestTokensRiseAfter(Damage|Restore)$",
 	},
 	{
 		name: "cas/renewal-keeps-its-serial",

@@ -30,6 +30,7 @@ func testProduct(t *testing.T, start product) {
 		{"Patterns", testPatterns},
 		{"KeysAreBytes", testKeysAreBytes},
 		{"TokensAfterDeletion", testTokensAfterDeletion},
+		{"Restore", testRestore},
 		{"ReleasedKeysLeaveNoRows", testReleasedKeysLeaveNoRows},
 		{"OneStatement", testOneStatement},
 		{"Settings", testSettings},
