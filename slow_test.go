@@ -298,6 +298,37 @@ func TestGuaranteeSlowPausesEndInTime(t *testing.T) {
 	})
 }
 
+// A waiter whose refreshes fail is still notified, and must not sleep through its turn.
+func TestNotificationEndsAWaitersBackoff(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var failing atomic.Bool
+		store := memlock.NewStore()
+		c := openVia(t, store, nil, func(b driver.Backend) driver.Backend {
+			return drivertest.Intercept(b, drivertest.Hooks{
+				Acquire: func(ctx context.Context, req driver.Request) (driver.Lease, error) {
+					if failing.Load() {
+						return driver.Lease{}, driver.ErrNotApplied
+					}
+					return b.Acquire(ctx, req)
+				},
+			})
+		})
+		dlm.NoJitter(c.Manager)
+		start := time.Now()
+		held := open(t, store, nil).lock(t, "k", time.Minute)
+		time.AfterFunc(sec, func() { failing.Store(true) })
+		time.AfterFunc(6*sec, func() {
+			failing.Store(false)
+			if err := held.Release(t.Context()); err != nil {
+				t.Error(err)
+			}
+		})
+		_, err := c.AcquireLock(t.Context(), "k", time.Minute)
+		must(t, err)
+		wantAt(t, "the grant", start, time.Now(), 6*sec)
+	})
+}
+
 func TestListingsTakeTurns(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		start, c := time.Now(), open(t, memlock.NewStore(), nil)

@@ -62,6 +62,30 @@ func (a *acquisition) wait(ctx context.Context) (*grant, error) {
 	return a.takeHandOver(), nil
 }
 
+// backOff sleeps after a waiter's request has failed. It returns as wait does.
+//
+// A notification shows that the store is reachable, and that the key may be free. It ends
+// the sleep and earns one more attempt, but only once between two responses, so that
+// notifications can neither add load nor make the retries endless.
+func (a *acquisition) backOff(ctx context.Context) (*grant, error) {
+	wakeup := a.waiter.wakeup
+	if a.notified {
+		wakeup = nil
+	}
+	timer := time.NewTimer(a.m.policy.WaiterBackoff(a.failures))
+	defer timer.Stop()
+	select {
+	case <-ctx.Done():
+	case <-a.m.ctx.Done():
+	case <-timer.C:
+	case <-wakeup:
+		a.notified = true
+		a.failures--
+		return a.takeHandOver(), nil
+	}
+	return nil, a.ended(ctx)
+}
+
 // takeHandOver returns the grant that a notification has delivered, or nil if there is
 // none that can be used without another request.
 func (a *acquisition) takeHandOver() *grant {
