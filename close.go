@@ -163,7 +163,7 @@ func (m *Manager) closeBackend(ctx context.Context) error {
 // releaseEnded releases a grant whose locks have ended.
 func (m *Manager) releaseEnded(ctx context.Context, g *grant) error {
 	m.mu.Lock()
-	err := g.awaitIdle(ctx)
+	err := g.awaitIdle(ctx, nil)
 	lease, expiry := g.storeLease(), m.giveUp(g.state.StoreExpiry())
 	m.mu.Unlock()
 	left := expiry - m.clock.now()

@@ -87,7 +87,7 @@ func (m *Manager) replaceWriter(ctx context.Context, writer *Lock) (*Lock, error
 	if err := m.checkDowngrade(writer); err != nil {
 		return nil, err
 	}
-	if err := g.awaitIdle(ctx); err != nil {
+	if err := g.awaitIdle(ctx, writer.done); err != nil {
 		if writer.err != nil {
 			return nil, writer.err
 		}
@@ -127,7 +127,7 @@ func (m *Manager) downgradeWithRetries(ctx context.Context, l *Lock) error {
 	g := l.g
 	for failures := 1; ; failures++ {
 		m.mu.Lock()
-		err := g.awaitIdle(ctx)
+		err := g.awaitIdle(ctx, l.done)
 		now := m.clock.now()
 		g.expire(now)
 		if l.err != nil || err != nil {

@@ -25,7 +25,7 @@ func (m *Manager) extend(ctx context.Context, l *Lock, ttl time.Duration) error 
 
 	g := l.g
 	m.mu.Lock()
-	if err := g.awaitIdle(ctx); err != nil {
+	if err := g.awaitIdle(ctx, l.done); err != nil {
 		defer m.mu.Unlock()
 		if l.err != nil {
 			return l.err

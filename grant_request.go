@@ -53,7 +53,10 @@ func (g *grant) dequeue() {
 // awaitIdle waits until the grant has no request in flight. It releases Manager.mu
 // while it waits. After requestGrace it cancels another call's request, or detaches
 // the grant from its batch. A renewal cannot shorten a lease or re-create a released one.
-func (g *grant) awaitIdle(ctx context.Context) error {
+//
+// A caller that needs a lock to be held passes its done channel, and others pass nil. If
+// that closes first, awaitIdle returns ErrLost, and the caller reports the lock's own error.
+func (g *grant) awaitIdle(ctx context.Context, done <-chan struct{}) error {
 	g.dequeue()
 	var grace <-chan time.Time
 	for g.request.busy {
@@ -73,6 +76,8 @@ func (g *grant) awaitIdle(ctx context.Context) error {
 		case <-idle:
 		case <-grace:
 			overdue = true
+		case <-done:
+			err = ErrLost
 		case <-ctx.Done():
 			err = withoutLockCause(ctx, ctxErr(ctx)) // a lock's context takes the mutex
 		}

@@ -44,4 +44,11 @@ var slowMutants = []mutant{
 		new:  "",
 		pkg:  "./internal/daemon/server", test: "^TestEachConnectionMayWaitForARenewal$",
 	},
+	{
+		name: "slow/waiter-sleeps-through-its-turn",
+		file: "wait.go",
+		old:  "if a.notified {",
+		new:  "if true {",
+		pkg:  ".", test: "^TestNotificationEndsAWaitersBackoff$",
+	},
 }
