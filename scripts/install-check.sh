@@ -15,7 +15,7 @@ git init -q --bare --initial-branch main "$work/repo"
 git push -q "$work/repo" HEAD:refs/heads/main
 cd "$work"
 
-export GOWORK=off GOPRIVATE=github.com/go-dlm XDG_STATE_HOME=$work/state
+export GOWORK=off GOPRIVATE=github.com/go-dlm DLM_BACKEND=sqlite://$work/locks.db
 export GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=url.file://$work/repo.insteadOf GIT_CONFIG_VALUE_0=https://$module
 unset DLM_BACKEND
 

@@ -22,16 +22,12 @@ func parseURL(text string, env dlmurl.Env) (*dlmurl.Store, error) {
 		TokenOffset:    u.TokenOffset(),
 	}
 	store := &dlmurl.Store{Name: "sqlite", File: u.File}
-	if u.Path == "" {
-		store.Notes = []driver.Finding{{
-			Check: "default file", Server: store.File,
-			Detail: "these locks are per Unix user: other users, including root, have their own file; " +
-				"to share locks, use sqlite:///PATH?group=NAME",
-		}}
-	}
 	store.Open = func(ctx context.Context) (driver.Backend, error) {
 		b, err := newContext(ctx, store.File, opts)
 		return storeurl.Adopt(b, err, nil)
+	}
+	if u.Path == "" {
+		describeDefault(store, env)
 	}
 	return store, u.Finish()
 }

@@ -28,7 +28,7 @@ func TestVerifyOnDefaultStore(t *testing.T) {
 	dir := t.TempDir()
 	report, history := filepath.Join(dir, "report.html"), filepath.Join(dir, "history.jsonl")
 	p := prepare(t, "", "verify", "--connect-timeout=1m", "--duration=1", "--rate=40", "--report", report, "--history", history)
-	p.Env = environ("XDG_STATE_HOME=" + dir)
+	p.Env = environ("HOME=" + dir)
 	p.start().expect(0)
 	if out := p.stdout.String(); !strings.Contains(out, "PASS: sqlite at "+dir) || out != ok(t, "", "verify", "--check", history) {
 		t.Errorf("want a pass, and the same verdict from the saved history:\n%s", out)

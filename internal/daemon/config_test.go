@@ -10,6 +10,14 @@ import (
 	"github.com/go-dlm/dlm/internal/daemon/daemontest"
 )
 
+// The tests must not find the data of whoever runs them.
+func init() {
+	accountHome = func(env func(string) (string, bool)) string {
+		home, _ := env("ACCOUNT_HOME")
+		return home
+	}
+}
+
 func load(t *testing.T, env map[string]string, args ...string) (*Config, error) {
 	c := NewConfig()
 	daemontest.Must(t, c.Flags.Parse(args))

@@ -108,6 +108,9 @@ func defaultDataDirs(env dlmurl.Env) (dirs []string) {
 // the data of a start that left no record of its location.
 func (c *Config) likelyDataDirs(written string, env dlmurl.Env) (dirs []string) {
 	bases := homeDirs(env)
+	if home := accountHome(env); home != "" {
+		bases = append(bases, home)
+	}
 	if written == "" {
 		for _, home := range bases {
 			dirs = append(dirs, filepath.Join(home, homeStateDir, "raft"))

@@ -25,7 +25,7 @@ func startIn(t *testing.T, root, line string) (data string, err error) {
 	words := strings.Fields(strings.ReplaceAll(line, "@", root))
 	daemontest.Must(t, os.MkdirAll(words[0], 0o700))
 	t.Chdir(words[0])
-	c, env := NewConfig(), map[string]string{"HOME": root + "/home"}
+	c, env := NewConfig(), map[string]string{"HOME": root + "/home", "ACCOUNT_HOME": root + "/home"}
 	daemontest.Must(t, c.Flags.Parse(words[1:]))
 	for _, assignment := range c.Flags.Args() {
 		name, value, _ := strings.Cut(assignment, "=")
@@ -88,6 +88,11 @@ func TestRestartFindsItsDataOrRefuses(t *testing.T) {
 		{first: "@/a STATE_DIRECTORY=@/state " + anchored, restart: "@/a " + anchored, want: "earlier data in @/state/d,"},
 		{old: defaultDir, restart: "@/a XDG_STATE_HOME=@/xdg", want: "earlier data in " + defaultDir},
 		{old: defaultDir, restart: "@/a STATE_DIRECTORY=@/state", want: "earlier data in " + defaultDir},
+		{first: "@/a HOME=@/other", restart: "@/a", want: "earlier data in @/other/.local/state/dlm/raft,"},
+		{first: "@/a HOME= XDG_STATE_HOME=@/xdg", restart: "@/a", want: "earlier data in @/xdg/dlm/raft,"},
+		{first: "@/a XDG_STATE_HOME=@/xdg", restart: "@/a HOME=@/other", want: "earlier data in @/xdg/dlm/raft,"},
+		{old: defaultDir, restart: "@/a HOME=@/other", want: "earlier data in " + defaultDir},
+		{old: defaultDir, restart: "@/a HOME= STATE_DIRECTORY=@/state", want: "earlier data in " + defaultDir},
 		{old: defaultDir, restart: sudo, want: "earlier data in " + defaultDir},
 		{old: "@/home/dlm", restart: sudo + " --data-dir=~/dlm", want: "earlier data in @/home/dlm,"},
 		{first: "@/b --data-dir=d", restart: sudo + " --data-dir=d", want: "earlier data in @/b/d,"},

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/internal/setting"
 )
 
 // homeStateDir is relative to a home directory.
@@ -20,7 +21,9 @@ const homeStateDir = ".local/state/dlm"
 // records it, so that the next start notices if the setting leads elsewhere.
 type location struct {
 	path    string
-	records []string // the first is written, and all are read
+	records []string // the first that can be is written, and all are read
+	// shared is the record in the account's home, for a start with another HOME. It can be "".
+	shared string
 }
 
 // listener tells the nodes of one machine apart. Hosts that overlap count as one.
@@ -37,8 +40,8 @@ func (c *Config) listener() string {
 
 // newLocation keeps one record for each setting and listener: the nodes of one
 // machine may share a relative path, but not an address.
-func newLocation(env dlmurl.Env, listener, setting, path string) *location {
-	name := fmt.Sprintf("%.8x", sha256.Sum256([]byte(listener+" "+setting)))
+func newLocation(env dlmurl.Env, listener, written, path string) *location {
+	name := fmt.Sprintf("%.8x", sha256.Sum256([]byte(listener+" "+written)))
 	l := &location{path: path}
 	for _, home := range homeDirs(env) {
 		l.records = append(l.records, filepath.Join(home, homeStateDir, "locations", name))
@@ -46,12 +49,18 @@ func newLocation(env dlmurl.Env, listener, setting, path string) *location {
 	for _, dir := range defaultDataDirs(env) {
 		l.records = append(l.records, filepath.Join(filepath.Dir(dir), "locations", name))
 	}
+	if home := accountHome(env); home != "" {
+		l.shared = filepath.Join(home, homeStateDir, "locations", name)
+	}
 	return l
 }
 
+// accountHome is a variable for tests.
+var accountHome = setting.AccountHome
+
 // earlier returns the paths that previous starts have recorded.
 func (l *location) earlier() (paths []string) {
-	for _, record := range l.records {
+	for _, record := range slices.Concat(l.records, []string{l.shared}) {
 		if data, err := os.ReadFile(record); err == nil && filepath.IsAbs(string(data)) {
 			paths = append(paths, strings.TrimSuffix(string(data), "\n"))
 		}
@@ -59,8 +68,11 @@ func (l *location) earlier() (paths []string) {
 	return paths
 }
 
-// save writes the first record that can be written.
+// save writes the first record that can be written, and the shared one if possible.
 func (l *location) save() error {
+	if l.shared != "" {
+		_ = writeRecord(l.shared, l.path+"\n") // the account of a service often has no home
+	}
 	err := errors.New("HOME is not set")
 	for _, record := range l.records {
 		if err = writeRecord(record, l.path+"\n"); err == nil {

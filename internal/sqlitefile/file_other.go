@@ -13,3 +13,5 @@ func links(os.FileInfo) uint64 { return 1 }
 func remote(string) (string, error) { return "", nil }
 
 func groupID(os.FileInfo) int { return -1 }
+
+func ownedByUser(os.FileInfo) bool { return true }

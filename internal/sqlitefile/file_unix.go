@@ -33,3 +33,9 @@ func groupID(file os.FileInfo) int {
 	}
 	return -1
 }
+
+// ownedByUser reports whether a file belongs to the process's effective user.
+func ownedByUser(file os.FileInfo) bool {
+	st, ok := file.Sys().(*syscall.Stat_t)
+	return ok && int(st.Uid) == os.Geteuid()
+}
