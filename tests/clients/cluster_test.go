@@ -1,17 +1,22 @@
 package clients_test
 
 import (
+	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/go-dlm/dlm"
 	_ "github.com/go-dlm/dlm/backends/remotelock"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/internal/daemon/daemontest"
+	"github.com/go-dlm/dlm/tests/clients/agent"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -36,6 +41,11 @@ type cluster struct {
 
 func startCluster(t *testing.T) *cluster {
 	nodes := servers.StartDLMCluster(t, 3, servers.DLMConfig{Program: dlmPath})
+	return connect(t, nodes, urlOf(servers.DLMAddrs(nodes)))
+}
+
+func startSingleNode(t *testing.T) *cluster {
+	nodes := servers.StartDLMCluster(t, 1, servers.DLMConfig{Program: dlmPath})
 	return connect(t, nodes, urlOf(servers.DLMAddrs(nodes)))
 }
 
@@ -92,5 +102,33 @@ func restartAll(_ *testing.T, c *cluster) {
 	}
 	for _, node := range c.nodes {
 		node.Start()
+	}
+}
+
+// restartEmpty replaces a single node with one that has lost its data.
+func restartEmpty(t *testing.T, c *cluster) {
+	c.nodes[0].Kill()
+	must(t, os.RemoveAll(c.nodes[0].DataDir()))
+	c.nodes[0].Start()
+}
+
+// waiterMeetsNewCluster requires waits to fail, because the holder still counts on its lock.
+func waiterMeetsNewCluster(s *scene) {
+	key := s.key("k")
+	s.goLock(key, nil)
+	waiter := s.open(s.url).acquire(agent.Request{Key: key, Label: "client"})
+	s.awaitQueue(key, "client")
+	goResult := make(chan error, 1)
+	go func() {
+		_, err := s.manager.Acquire(s.bounded(), key, time.Minute, &dlm.AcquireOptions{Label: "go"})
+		goResult <- err
+	}()
+	s.awaitQueue(key, "client", "go")
+	s.awaitFault()
+	daemontest.WantText(s, waiter.reply().Message, "not in the cluster")
+	err := <-goResult
+	daemontest.WantText(s, fmt.Sprint(err), "not in the cluster")
+	if errors.Is(err, context.DeadlineExceeded) {
+		s.Errorf("the Go waiter failed only with its context: %v", err)
 	}
 }

@@ -34,6 +34,7 @@ var scenarios = []scenario{
 	{name: "slow responses", run: slowResponses, idle: true},
 	{name: "stalled cluster", run: stalledCluster, idle: true},
 	{name: "throttled", run: throttled, idle: true},
+	{name: "new cluster", run: waiterMeetsNewCluster, idle: true, start: startSingleNode, fault: restartEmpty},
 	{name: "leader killed", run: surviveClusterFault, start: startCluster, fault: killLeader},
 	{name: "all nodes restarted", run: surviveClusterFault, start: startCluster, fault: restartAll},
 	{name: "silent node", run: surviveSilentNode},

@@ -175,6 +175,25 @@ async def test_refuses_nodes_of_different_clusters(w):
     assert w.calls == []
 
 
+@pytest.mark.parametrize("url", ["dlm://a", "dlm://a,b,c"])
+@pytest.mark.parametrize("cluster", ["one", "two"])
+@virtual
+async def test_waiter_is_not_granted_by_a_new_cluster(url, cluster):
+    w = World(url)
+    w.holders["k"] = "other", "1"
+    waiter = asyncio.create_task(w.acquire())
+    await asyncio.sleep(1)
+    w.fail_all("refused")
+    await asyncio.sleep(5)
+    w.faults, w.holders, w.clusters = {}, {}, dict.fromkeys("abc", cluster)
+    await asyncio.wait([waiter])
+    if cluster == "one":
+        assert waiter.result().token == 1
+    else:
+        assert isinstance(waiter.exception(), dlm.InvalidError)
+        assert w.holders == {}
+
+
 @virtual
 async def test_token_offset_is_added_to_tokens_and_removed_from_requests():
     w = World("dlm://a?token_offset=1000")

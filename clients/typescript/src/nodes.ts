@@ -1,10 +1,11 @@
 import type { Clock } from "./clock";
+import { UnavailableError } from "./errors";
 import { retryBudgetMs } from "./retry";
 import type { Settings } from "./settings";
 import { survey } from "./survey";
 import { addressOf, type Target, type Transport } from "./transport";
 import type { Endpoint } from "./url";
-import { decodeInfo, decodeResponse, type Message, type NodeInfo, nodeFailure, shiftTokens } from "./wire";
+import { decodeInfo, decodeResponse, Failure, type Message, type NodeInfo, shiftTokens } from "./wire";
 
 /** The longest response time to which the timeouts adapt. */
 const maxSlownessMs = 5000;
@@ -24,6 +25,8 @@ export class Nodes {
   #clusterId = "";
   /** The nodes that have named that cluster since they were selected. */
   readonly #verified = new WeakSet<Target>();
+  /** The nodes that named another cluster when they were last asked. */
+  readonly #foreign = new WeakSet<Target>();
   #surveying: Promise<void> | undefined;
 
   constructor(
@@ -81,11 +84,19 @@ export class Nodes {
     if (this.#verified.has(node)) return;
     const { clusterId } = await this.#greet(node, signal);
     this.#clusterId ||= clusterId;
-    if (clusterId !== this.#clusterId) {
-      const advice = "if that was replaced, create a new client";
-      throw nodeFailure(`${addressOf(node)} is not in the cluster that this client has used; ${advice}`, false);
-    }
+    if (clusterId !== this.#clusterId) throw this.#refuse(node, clusterId);
+    this.#foreign.delete(node);
     this.#verified.add(node);
+  }
+
+  /** While another node may still be in the right cluster, this is an outage, which a waiter outlasts. */
+  #refuse(node: Target, clusterId: string): Failure {
+    const why = `${addressOf(node)} is not in the cluster that this client has used; if that was replaced, create a new client`;
+    if (!this.#foreign.has(node)) process.emitWarning(why, "DlmWarning");
+    this.#foreign.add(node);
+    // A node without a cluster may be about to join the right one.
+    const replaced = clusterId !== "" && this.#order.every((other) => this.#foreign.has(other));
+    return new Failure(new UnavailableError(why), replaced ? "refused" : "node");
   }
 
   /** Sends one request, for which the daemon may wait `waitMs`. Rejects with a Failure, also after the signal has aborted. */

@@ -168,6 +168,28 @@ test("the client does not fail over to another cluster", async () => {
   assert.deepEqual(world.calls("Acquire"), ["a@0", "a@0"]);
 });
 
+for (const [url, replaced, fails] of [
+  ["dlm://a", "a", true],
+  ["dlm://a,b,c", "abc", true],
+  ["dlm://a,b,c", "b", false],
+] as const) {
+  test(`a waiter at ${url} learns that ${replaced} returned as a new cluster`, async (t) => {
+    const warn = t.mock.method(process, "emitWarning", () => undefined);
+    const world = new World(url);
+    world.script = (request) => (request.method === "Acquire" ? held(request) : undefined);
+    const waiter = world.watch(world.client.lock("k"));
+    await world.clock.runTo(1000);
+    world.script = () => reset;
+    await world.clock.runTo(3000);
+    const before = world.calls("Acquire").length;
+    const stranger = ok({ properties: {}, available: true, clusterId: "two" });
+    world.script = ({ host }) => (replaced.includes(host) ? stranger : reset);
+    await world.clock.runTo(20_000);
+    assert.equal(String(waiter.error).includes("is not in the cluster"), fails);
+    assert.deepEqual([warn.mock.callCount(), world.calls("Acquire").length], [replaced.length, before]);
+  });
+}
+
 test("token_offset is added to tokens, and removed from requests", async () => {
   const world = new World("dlm://a?token_offset=1000");
   world.script = ({ method, body }) =>

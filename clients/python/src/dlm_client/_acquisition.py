@@ -15,6 +15,7 @@ from ._errors import (
     UnauthenticatedError,
     UnavailableError,
 )
+from ._http import Node
 from ._lease import Lease
 from ._nodes import RETRY_TIME, Nodes, Tasks, warn
 from ._race import Call, Race, Request, Window
@@ -67,6 +68,7 @@ class Acquisition:
         self._slot = Tasks()  # holds the place in the line for long polls
         self._admitted: asyncio.Future[None] | None = None
         self._position = 0
+        self._cluster = ""  # the one in which it waits
         self._wait_ends = 0.0  # when the wait of the latest call ends at the daemon, at the earliest
         self._direct = False  # ask for the whole TTL in one call: a provisional grant lapsed before its confirmation
 
@@ -137,7 +139,7 @@ class Acquisition:
         await self._lanes.take_turn()
         lease, stored = self._lease, self._lease.stored
         self._wait_ends = math.inf
-        call = Call("TryLock" if self._direct else "Acquire", self._prepare, self._max_pause)
+        call = Call("TryLock" if self._direct else "Acquire", self._prepare, self._max_pause, verify=self._verify)
         race = Race(self._nodes, self._window, call)
         try:
             grant = await race.run()
@@ -147,6 +149,19 @@ class Acquisition:
             raise
         lease.in_flight = False
         return grant
+
+    async def _verify(self, node: Node) -> None:
+        """Keep a waiter to the cluster in which it found the key held. A new one would grant the key at once."""
+        waiting = self._admitted is not None
+        cluster = await self._nodes.verify(node, waiting)
+        if cluster is None or not waiting:
+            return
+        self._cluster = self._cluster or cluster
+        if cluster == self._cluster:
+            return
+        if not cluster:  # it may be about to join the right one
+            raise UnavailableError("the node is in no cluster", not_applied=True)
+        raise InvalidError(f"{node} is not in the cluster in which {self._claim.key!r} was held")
 
     def _max_pause(self, _: float) -> float:
         return max(self._ticket.patience, 2 * self._nodes.slowness)

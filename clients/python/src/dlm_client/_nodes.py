@@ -115,9 +115,12 @@ class Nodes:
                 self._resolving.add(endpoint)
                 self.surveys.start(self._resolve(endpoint))
 
-    async def verify(self, node: Node) -> None:
-        """Refuse nodes that would each grant the same key."""
-        if node not in self._verified and len(self._all()) > 1:
+    async def verify(self, node: Node, waiting: bool) -> str | None:
+        """Refuse nodes that would each grant the same key. Return the node's cluster, if it has named one.
+
+        A single node is asked only for a caller that is `waiting`, so that a free key costs one request.
+        """
+        if node not in self._verified and (waiting or len(self._all()) > 1):
             with suppress(DlmError):  # a proxy may pass only LockService; a node that is down fails the call too
                 await self._greet(node)
             self._verified.add(node)
@@ -128,6 +131,7 @@ class Nodes:
         if len(clusters := self._by_cluster()) > 1:
             self._survey()
             raise InvalidError(f"{' and '.join(map(str, clusters.values()))} belong to different clusters")
+        return self._clusters.get(node)
 
     def _by_cluster(self) -> dict[str, Node]:
         return {cluster: node for node in self._all() if (cluster := self._clusters.get(node))}
@@ -182,7 +186,10 @@ class Nodes:
                 self.running.timer(_SURVEY_GRACE, self._ready.set)
 
     async def _greet(self, node: Node) -> int:
-        self._clusters[node], merit = await self.post(node, "DriverService/Info", {}, protocol.node_info)
+        cluster, merit = await self.post(node, "DriverService/Info", {}, protocol.node_info)
+        if (previous := self._clusters.get(node)) and cluster != previous:
+            warn("%s is no longer in the same cluster; a new one knows no earlier locks", node)
+        self._clusters[node] = cluster
         self._verified.add(node)
         return merit
 

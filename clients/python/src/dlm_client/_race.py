@@ -3,7 +3,7 @@
 import asyncio
 import math
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import nullcontext
 from dataclasses import dataclass
 from typing import Generic, TypeVar
@@ -38,6 +38,7 @@ class Call(Generic[T]):
     # Returns the failures within the result of a batch.
     failures: Callable[[T], Iterable[DlmError]] = lambda _: ()
     renewal: bool = False  # it has no timeout, and `max_pause` holds even while the program is stalled
+    verify: Callable[[Node], Awaitable[None]] | None = None  # raises if the node must not get the call
 
 
 class Window:
@@ -110,8 +111,8 @@ class Race(Generic[T]):
             self._succeeded(attempt, result)
 
     async def _send(self, attempt: _Attempt, hedge: bool) -> T:
-        if self._call.method in ("Acquire", "TryLock"):
-            await self._nodes.verify(attempt.node)
+        if self._call.verify:
+            await self._call.verify(attempt.node)
         if self._result.done():  # the caller has been cancelled, and may have withdrawn the request
             raise asyncio.CancelledError
         request = self._call.prepare(hedge)
