@@ -84,7 +84,7 @@ test-versions: servers ## conformance on other server versions (needs micromamba
 	scripts/test-versions.sh $(B)
 
 .PHONY: compat
-compat: servers ## compare the API and the stored formats with the supported releases
+compat: servers client-tools ## compare the API and the stored formats with the supported releases
 	scripts/compat.sh
 
 .PHONY: install-check

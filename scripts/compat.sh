@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Compares the working tree with each supported release: the exported API, the .proto
-# files, the commands side by side on every store, and upgrades of the daemon.
+# Compares the working tree with each supported release: the Go API, the .proto files, the
+# commands side by side on every store and journal, upgrades of the daemon, and the Python
+# and TypeScript clients.
 # Arguments go to go test.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -32,7 +33,7 @@ for release in "${releases[@]}"; do
 		mv "$command.$$" "$command"
 	fi
 	sources+=("$cache/$release")
-	commands+=(-old "$command")
+	commands+=(-old "$command" -source "$cache/$release")
 done
 
 status=0

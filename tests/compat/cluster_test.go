@@ -20,6 +20,17 @@ const (
 	firstDaemonRelease   = "dlm-064949a"
 )
 
+// isRecent reports whether a release's command or source tree has the history, the clients,
+// and the MySQL and Kubernetes backends.
+func isRecent(path string) bool {
+	name := "dlm-" + strings.TrimPrefix(filepath.Base(path), "dlm-")
+	return name != releaseWithoutDaemon && name != firstDaemonRelease
+}
+
+func recent(releases []string) []string {
+	return slices.DeleteFunc(slices.Clone(releases), func(path string) bool { return !isRecent(path) })
+}
+
 func forEachDaemonRelease(t *testing.T, test func(t *testing.T, old string)) {
 	forEachRelease(t, slices.DeleteFunc(slices.Clone(oldBinaries), func(path string) bool { return filepath.Base(path) == releaseWithoutDaemon }), test)
 }

@@ -37,6 +37,16 @@ func (c command) run(t *testing.T, code int, phrase string, args ...string) {
 	}
 }
 
+// output returns the standard output of a command that must succeed.
+func (c command) output(t *testing.T, args ...string) string {
+	t.Helper()
+	out, err := c.exec(t, args...).Output()
+	if err != nil {
+		t.Fatalf("%s %q: %v: %s", c.binary, args, err, out)
+	}
+	return strings.TrimSpace(string(out))
+}
+
 func (c command) expectHeld(t *testing.T) {
 	t.Helper()
 	c.run(t, exitHeld, "", "run", "--no-wait", key, "--", "true")

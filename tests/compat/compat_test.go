@@ -19,12 +19,17 @@ import (
 
 var (
 	oldBinaries []string
+	oldSources  []string
 	newBinary   string
 )
 
 func TestMain(m *testing.M) {
 	flag.Func("old", "a released dlm command; may be repeated", func(path string) error {
 		oldBinaries = append(oldBinaries, path)
+		return nil
+	})
+	flag.Func("source", "the source tree of a release; may be repeated", func(path string) error {
+		oldSources = append(oldSources, path)
 		return nil
 	})
 	dir, err := os.MkdirTemp("", "dlm-compat-")
@@ -55,31 +60,25 @@ func forEachRelease(t *testing.T, releases []string, test func(t *testing.T, old
 func TestReleaseBesideCurrent(t *testing.T) {
 	forEachRelease(t, oldBinaries, func(t *testing.T, old string) {
 		for _, kind := range append(slices.Clone(rig.Stores), redisCluster) {
-			if lacksStore(t, old, kind.Name) {
+			if (kind.Name == "mysql" || kind.Name == "kubernetes") && !isRecent(old) {
 				continue
 			}
 			t.Run(kind.Name+"/created by the release", func(t *testing.T) {
 				url := rig.PatientURL(kind.Start(t).URL)
 				alternate(t, command{old, url}, command{newBinary, url}, 0)
+				if slices.Contains(recordStores, kind.Name) && isRecent(old) {
+					passRecords(t, command{old, url}, command{newBinary, url})
+				}
 			})
 			t.Run(kind.Name+"/created by the current version", func(t *testing.T) {
 				url := rig.PatientURL(kind.Start(t).URL)
 				alternate(t, command{newBinary, url}, command{old, url}, 0)
+				if slices.Contains(recordStores, kind.Name) && isRecent(old) {
+					passRecords(t, command{newBinary, url}, command{old, url})
+				}
 			})
 		}
 	})
-}
-
-// lacksStore reports whether a release is older than the backend of a store.
-func lacksStore(t *testing.T, old, name string) bool {
-	if name != "mysql" && name != "kubernetes" {
-		return false // every release has the others
-	}
-	out, err := servers.ChildCommand(t.Context(), old, "help", "urls").Output()
-	if err != nil {
-		t.Fatal(err)
-	}
-	return !strings.Contains(string(out), name+"://")
 }
 
 // In a cluster, both versions must also agree on the slots of a lock's keys.

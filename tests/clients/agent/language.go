@@ -40,8 +40,10 @@ func Interpreter() (program, pathVariable string, err error) {
 		return "", "", err
 	}
 	tools, err := pythonTools()
-	return filepath.Join(tools, "python"), "PYTHONPATH=" + filepath.Join(dir, "clients/python/src"), err
+	return filepath.Join(tools, "python"), pythonPath(dir), err
 }
+
+func pythonPath(dir string) string { return "PYTHONPATH=" + filepath.Join(dir, "clients/python/src") }
 
 // Command returns the command of an agent that [Build] has prepared. It inherits no
 // variable that configures a client.
@@ -50,15 +52,21 @@ func (l Language) Command() (*exec.Cmd, error) {
 	if err != nil {
 		return nil, err
 	}
+	return l.CommandIn(dir, filepath.Join(dir, "clients/typescript/build"))
+}
+
+// CommandIn is [Language.Command] for the clients of another source tree, whose TypeScript
+// has been compiled into the directory build.
+func (l Language) CommandIn(dir, build string) (*exec.Cmd, error) {
 	env := []string{"PATH=" + os.Getenv("PATH"), "HOME=" + os.Getenv("HOME")}
-	cmd := exec.Command("node", "clients/typescript/build/test/agent.js")
+	cmd := exec.Command("node", filepath.Join(build, "test/agent.js"))
 	if l != TypeScript {
-		python, path, err := Interpreter()
+		python, _, err := Interpreter()
 		if err != nil {
 			return nil, err
 		}
 		mode := map[Language]string{Python: "sync", Asyncio: "asyncio"}[l]
-		cmd, env = exec.Command(python, "clients/python/tests/agent.py", mode), append(env, path)
+		cmd, env = exec.Command(python, "clients/python/tests/agent.py", mode), append(env, pythonPath(dir))
 	}
 	cmd.Dir, cmd.Env = dir, env
 	return cmd, nil
