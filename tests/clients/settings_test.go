@@ -64,6 +64,10 @@ func tokenOffset(s *scene) {
 	const offset = 4_000_000_000_000_000
 	c, key := s.open(fmt.Sprint(s.url, "&token_offset=", offset)), s.key("k")
 	first := s.goLock(key, nil)
+	refusal := c.acquire(agent.Request{Key: key, Try: true}).want(agent.Held)
+	if strings.Contains(refusal.Message, fmt.Sprint(first.Token)) {
+		s.Errorf("the refusal quotes the token without the offset: %s", refusal.Message)
+	}
 	lock := c.acquire(agent.Request{Key: key, Label: "waiter"})
 	s.awaitQueue(key, "waiter")
 	s.goRelease(first)

@@ -83,7 +83,8 @@ class Acquisition:
                     late += 1
                 except protocol.StillHeldError as held:
                     if loop_time() >= self._end:
-                        message = f"cannot lock {claim.key!r}: {held}"
+                        why = protocol.shift_quoted_token(str(held), self._nodes.token_offset)
+                        message = f"cannot lock {claim.key!r}: {why}"
                         raise HeldError(message, claim.key, held.holder, held.remaining) from None
                     await self._await_turn(held)
                 except (UnauthenticatedError, PermissionDeniedError, QuotaExceededError) as error:

@@ -169,6 +169,11 @@ def shift_tokens(body: Body, by: int) -> Body:
     return {name: _shifted(name, value, by) for name, value in body.items()} if by else body
 
 
+def shift_quoted_token(message: str, by: int) -> str:
+    """Do the same for the holder's token, with which the daemon ends its message about a held key."""
+    return re.sub(r"(?<=\(token )[0-9]{1,19}(?=\)$)", lambda token: str(int(token[0]) + by), message)
+
+
 def _shifted(name: str, value: object, by: int) -> object:
     if isinstance(value, dict):
         return shift_tokens(value, by)
