@@ -25,11 +25,13 @@ import (
 	_ "github.com/go-dlm/dlm/backends/sqlitelock"
 	_ "github.com/go-dlm/dlm/backends/zklock"
 	"github.com/go-dlm/dlm/internal/verify"
+	"github.com/go-dlm/dlm/tests/chaos/deploy"
 	"github.com/go-dlm/dlm/tests/chaos/fault"
 	"github.com/go-dlm/dlm/tests/chaos/neighbor"
 )
 
 func main() {
+	deploy.ResolveMySQLPrimary()
 	verify.ServeIfClient(opener())
 	neighbor.ServeIfNeighbor(opener())
 	if err := execute(); err != nil {

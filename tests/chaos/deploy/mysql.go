@@ -11,48 +11,56 @@ import (
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
-// mysqlPair is a primary whose commits wait for a semi-synchronous replica, for up to the
-// default of 10 s. The replica is never promoted.
-type mysqlPair struct {
-	env              *Env
-	primary, replica *servers.MySQL
+// mysqlPrimary is the server that clients use, and has the faults that act on it.
+type mysqlPrimary struct {
+	env     *Env
+	primary *servers.MySQL
 }
 
+// mysqlWith starts a primary whose commits wait for a semi-synchronous replica, for up to the
+// default of 10 s. The replica is never promoted.
 func mysqlWith(start func(servers.TB, ...string) *servers.MySQL) func(*Env) *Deployment {
 	return func(e *Env) *Deployment {
 		// MariaDB times its writes by the wall clock, and would abort when that steps forward.
 		const patient = "--loose-innodb-fatal-semaphore-wait-threshold=4294967295"
-		p := &mysqlPair{e, start(e, append([]string{patient}, servers.SemiSync...)...), start(e, patient, "--read-only")}
-		p.replica.Follow(p.primary)
-		schema, err := mysqllock.SchemaSQL(nil)
-		e.Must(err)
-		grant, err := mysqllock.GrantSQL(user, nil)
-		e.Must(err)
-		p.primary.MustDo(fmt.Sprintf("CREATE USER %s IDENTIFIED BY '%s'; %s%s", user, password, schema, grant))
-		return &Deployment{
-			Nodes:     asNodes(p.primary, p.replica),
-			URLs:      []string{loginURL("mysql", p.primary) + "/test"},
-			Leader:    func(int) Node { return p.primary },
-			Settle:    p.settle,
-			Refuse:    p.refuse,
-			LockRows:  p.lockRows,
-			LockTable: p.lockTable,
-		}
+		p := &mysqlPrimary{e, start(e, append([]string{patient}, servers.SemiSync...)...)}
+		replica := start(e, patient, "--read-only")
+		replica.Follow(p.primary)
+		p.createSchema()
+		d := p.deployment()
+		d.Nodes = asNodes(p.primary, replica)
+		d.URLs = []string{loginURL("mysql", p.primary) + "/test"}
+		d.Leader = func(int) Node { return p.primary }
+		d.Settle = func() { p.reconnect(replica) }
+		return d
 	}
 }
 
-// settle reconnects the replica, which would take a minute to notice a silent connection.
-func (p *mysqlPair) settle() {
-	p.replica.MustDo("STOP REPLICA; START REPLICA")
-	p.replica.CatchUp(p.primary)
+// deployment returns the part that does not depend on the replicas.
+func (p *mysqlPrimary) deployment() *Deployment {
+	return &Deployment{Refuse: p.refuse, LockRows: p.lockRows, LockTable: p.lockTable}
 }
 
-func (p *mysqlPair) setPassword(to string) {
+func (p *mysqlPrimary) createSchema() {
+	schema, err := mysqllock.SchemaSQL(nil)
+	p.env.Must(err)
+	grant, err := mysqllock.GrantSQL(user, nil)
+	p.env.Must(err)
+	p.primary.MustDo(fmt.Sprintf("CREATE USER %s IDENTIFIED BY '%s'; %s%s", user, password, schema, grant))
+}
+
+// reconnect waits for a replica, which by itself would take a minute to notice a silent connection.
+func (p *mysqlPrimary) reconnect(replica *servers.MySQL) {
+	replica.MustDo("STOP REPLICA; START REPLICA")
+	replica.CatchUp(p.primary)
+}
+
+func (p *mysqlPrimary) setPassword(to string) {
 	p.primary.MustDo(fmt.Sprintf("ALTER USER %s IDENTIFIED BY '%s'", user, to))
 }
 
 // refuse changes the password and ends the clients' sessions.
-func (p *mysqlPair) refuse() (accept func()) {
+func (p *mysqlPrimary) refuse() (accept func()) {
 	p.setPassword(otherPassword)
 	ctx, cancel := context.WithTimeout(context.Background(), stepTimeout)
 	defer cancel()
@@ -63,14 +71,14 @@ func (p *mysqlPair) refuse() (accept func()) {
 }
 
 // connect opens a pool of one connection to the primary. Closing it ends its locks.
-func (p *mysqlPair) connect() (db *sql.DB, disconnect func()) {
+func (p *mysqlPrimary) connect() (db *sql.DB, disconnect func()) {
 	db, err := servers.OpenMySQL(p.primary.DSN("test", "readTimeout="+stepTimeout.String()))
 	p.env.Must(err)
 	db.SetMaxOpenConns(1)
 	return db, func() { p.env.Must(db.Close()) }
 }
 
-func (p *mysqlPair) lockTable() (unlock func()) {
+func (p *mysqlPrimary) lockTable() (unlock func()) {
 	db, disconnect := p.connect()
 	_, err := db.ExecContext(context.Background(), "LOCK TABLES dlm_locks WRITE")
 	p.env.Must(err)
@@ -78,7 +86,7 @@ func (p *mysqlPair) lockTable() (unlock func()) {
 }
 
 // lockRows locks the rows of the two keys that were written last.
-func (p *mysqlPair) lockRows(int) (unlock func()) {
+func (p *mysqlPrimary) lockRows(int) (unlock func()) {
 	db, disconnect := p.connect()
 	_, err := db.ExecContext(context.Background(), "BEGIN")
 	p.env.Must(err)

@@ -117,6 +117,7 @@ func Stores() []Store {
 		{Name: "postgres", Features: primary | tables | CommitWaits, Expiry: 21 * s, Unsafe: forward, Start: postgresWith("table", "dlm.keys")},
 		{Name: "postgres-advisory", Features: secured | Switchover | tables, Expiry: 60 * s, Unsafe: restarts, Start: postgresWith("advisory", "dlm.adv_holds")},
 		{Name: "mysql", Features: secured | tables, Expiry: 23 * s, Failover: 10 * s, Unsafe: forward, Start: mysqlWith(servers.StartMySQL)},
+		{Name: "mysql-failover", Features: primary | tables, Expiry: 23 * s, Unsafe: forward, Start: startMySQLFailover},
 		{Name: "mariadb", Features: secured | tables, Expiry: 23 * s, Failover: 10 * s, Unsafe: forward, Start: mysqlWith(servers.StartMariaDB)},
 		quorum,
 		quorum.usedBy("redsync", func(d *Deployment) string { return loginURL("redsync", d.Nodes...) }),
