@@ -50,6 +50,7 @@ func failIf(conditions ...string) string {
 // guard has the conditions for one table on one kind of server.
 type guard struct {
 	table     table
+	server    string // the server_id at the verification
 	mariaDB   bool
 	overrides []override
 	// These are FALSE, or empty, where they do not apply.
@@ -60,7 +61,7 @@ type guard struct {
 
 // newGuard leaves out the search for temporary tables unless the application shares the pool.
 func newGuard(t table, v variables, shared bool) *guard {
-	g := &guard{table: t, mariaDB: v.mariaDB(), isStatementLog: isStatementLog, mayBeHidden: "FALSE"}
+	g := &guard{table: t, server: v["server_id"], mariaDB: v.mariaDB(), isStatementLog: isStatementLog, mayBeHidden: "FALSE"}
 	if v["binlog_format"] == "" { // MySQL has deprecated it
 		g.isStatementLog = "FALSE"
 	}

@@ -24,7 +24,7 @@ type store struct {
 	// private is set before the first call if nothing else uses the pool.
 	private bool
 
-	verifying chan struct{}         // a mutex for the first call
+	verifying chan struct{}         // a mutex for verify
 	guard     atomic.Pointer[guard] // nil until the server and the table are verified
 	server    atomic.Uint32         // the server_id of the last read
 }
@@ -69,8 +69,14 @@ func (s *store) Get(ctx context.Context, key string) (cas.Record, error) {
 	version, rest, _ := strings.Cut(r.rows[0][1], " ")
 	written, data, _ := strings.Cut(rest, " ")
 	id, _ := strconv.ParseUint(r.rows[0][2], 10, 32) // 0 is no server's
-	s.server.Store(uint32(id))
 	server := s.serverName(uint32(id))
+	// The address may now lead to another kind of cluster, or to another definition of the table.
+	if g := s.guard.Load(); server != "" && server != g.server {
+		if _, err := s.verify(ctx, g); err != nil {
+			return cas.Record{}, err
+		}
+	}
+	s.server.Store(uint32(id))
 	return cas.Record{
 		Key: key, Version: joinVersion(version, server), Server: server, Data: []byte(data),
 		Written: parseMicros(written), Now: parseMicros(r.rows[0][0]),
@@ -165,6 +171,11 @@ func (s *store) verified(ctx context.Context) (*guard, error) {
 	if g := s.guard.Load(); g != nil {
 		return g, nil
 	}
+	return s.verify(ctx, nil)
+}
+
+// verify checks the server and the table, and replaces an outdated guard, or nil.
+func (s *store) verify(ctx context.Context, outdated *guard) (*guard, error) {
 	// A repeat must not wait for the request that it repeats.
 	if purpose, _ := intent.Of(ctx); purpose.Repeats.IsZero() {
 		select {
@@ -174,7 +185,7 @@ func (s *store) verified(ctx context.Context) (*guard, error) {
 			return nil, notSent(ctx, errors.New("the check of the server has not finished"))
 		}
 	}
-	if g := s.guard.Load(); g != nil {
+	if g := s.guard.Load(); g != outdated {
 		return g, nil
 	}
 	t, vars, err := s.verifyTable(ctx)
@@ -184,6 +195,6 @@ func (s *store) verified(ctx context.Context) (*guard, error) {
 	if err != nil {
 		return nil, storeerr.NotApplied(err)
 	}
-	s.guard.CompareAndSwap(nil, newGuard(t, vars, !s.private)) // a repeat may have been faster
+	s.guard.CompareAndSwap(outdated, newGuard(t, vars, !s.private)) // a repeat may have been faster
 	return s.guard.Load(), nil
 }

@@ -31,8 +31,8 @@ func parseVariables(rows [][]string, err error) (variables, error) {
 }
 
 func readVariables(ctx context.Context, c *sql.Conn) (variables, error) {
-	return parseVariables(queryRows(ctx, c, "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('version', 'binlog_format', 'wsrep_on', 'wsrep_provider', "+
-		"'group_replication_group_name', 'group_replication_single_primary_mode')"))
+	return parseVariables(queryRows(ctx, c, "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('version', 'server_id', 'binlog_format', 'wsrep_on', "+
+		"'wsrep_provider', 'group_replication_group_name', 'group_replication_single_primary_mode')"))
 }
 
 func (v variables) mariaDB() bool { return strings.Contains(v["version"], "MariaDB") }

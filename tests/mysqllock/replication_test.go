@@ -317,6 +317,10 @@ func testLaggingFailover(f, replica *fixture) {
 		lost[key] = f.Granted(other, request(key, "lost")).Token
 	}
 	proxy.Redirect(replica.server.Addr())
+	// A client that has verified the old primary must verify the new one too.
+	replica.do("ALTER TABLE dlm_locks ENGINE = MyISAM")
+	f.cannotLock(clients["known"], mysqllock.ProblemWrongTable, "MyISAM")
+	replica.do("ALTER TABLE dlm_locks ENGINE = InnoDB")
 	for key, b := range clients {
 		if token := f.Granted(b, request(key, "b")).Token; token <= lost[key] {
 			f.Errorf("key %q: token %d follows %d", key, token, lost[key])
