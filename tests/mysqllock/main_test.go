@@ -49,4 +49,7 @@ func testProduct(t *testing.T, start product) {
 	} {
 		t.Run(c.name, func(t *testing.T) { c.run(newFixture(t, s)) })
 	}
+	if s.MariaDB {
+		t.Run("DumpRecipe", func(t *testing.T) { testDumpRecipe(newFixture(t, s)) })
+	}
 }
