@@ -109,7 +109,8 @@ func (c *client) rejection(ctx context.Context, resp *http.Response) error {
 	case forbidden && strings.Contains(s.Message, "being terminated"):
 		return refused(ProblemNamespace, s, "%s is being deleted; create it again, or use another", c.namespace)
 	case forbidden && strings.Contains(s.Message, " quota: "):
-		return refused(ProblemQuota, s, "raise count/leases.%s in the ResourceQuota of namespace %s", group, c.namespace)
+		return refused(ProblemQuota, fmt.Errorf("%w: %w", cas.ErrFull, s),
+			"raise count/leases.%s in the ResourceQuota of namespace %s", group, c.namespace)
 	case forbidden && strings.Contains(s.Message, " cannot "):
 		if c.starting(ctx) {
 			detail := "the API server is not ready, and may not know its Roles yet; if this lasts, " + roleFix(c.namespace)

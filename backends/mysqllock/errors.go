@@ -12,6 +12,7 @@ import (
 	"github.com/go-sql-driver/mysql"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/driver/cas"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
@@ -147,6 +148,8 @@ func classify(ctx context.Context, err error) error {
 		return problem(ProblemTLS, err, "add tls=true to the URL")
 	case 1036, 1290, 1792, 1836, 1874:
 		return readOnlyError(err)
+	case 1114:
+		return storeerr.NotApplied(fmt.Errorf("%s: %w; free disk space on the server, or raise the limit of its tablespace: %w", pkg, cas.ErrFull, err))
 	case 1137:
 		return errTemporaryTable
 	case 1099, 1100, 1223:
@@ -155,7 +158,7 @@ func classify(ctx context.Context, err error) error {
 	switch {
 	case tooManyConnections(err):
 		return storeerr.NotApplied(fmt.Errorf("%s: %w; raise the limit of the account or the server", pkg, err))
-	case lostRace(err), hasNumber(err, erDuplicateKey, 1114, 1205), errors.Is(err, mysql.ErrPktTooLarge): // table full, lock wait timeout
+	case lostRace(err), hasNumber(err, erDuplicateKey, 1205), errors.Is(err, mysql.ErrPktTooLarge): // lock wait timeout
 		return storeerr.NotApplied(fmt.Errorf("%s: %w", pkg, err))
 	case ctx.Err() != nil:
 		return fmt.Errorf("%s: %w", pkg, withCause(ctx, err))

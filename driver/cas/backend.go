@@ -34,12 +34,13 @@ type Backend struct {
 	// exactTickets is set by tests that check when a ticket lapses.
 	exactTickets bool
 
-	tasks  *task.Group
-	sweeps *task.Group // may go on during Close
-	hub    events.Hub
-	tokens tokenSource
-	gate   gate.Gate
-	clock  serverclock.Clock
+	tasks     *task.Group
+	sweeps    *task.Group // may go on during Close
+	hub       events.Hub
+	tokens    tokenSource
+	gate      gate.Gate
+	reclaimer reclaimer
+	clock     serverclock.Clock
 	// readTime and writeTime are the durations of the last successful requests.
 	readTime, writeTime atomic.Int64
 
@@ -69,9 +70,10 @@ func New(store Store, opts Options) (*Backend, error) {
 	return &Backend{
 		store: store, opts: opts, name: storeerr.Package(opts.Name), id: newID(), start: time.Now(),
 		life: lockrules.TicketLife(opts.LivenessWindow), tasks: task.NewGroup(), sweeps: task.NewGroup(),
-		clock:  serverclock.Clock{Backend: opts.Name, Slack: opts.ClockResolution + opts.ClockSkew},
-		tokens: tokenSource{turn: make(chan struct{}, 1), overdue: make(chan struct{}, 1)},
-		gate:   gate.Gate{Width: gateWidth}, keys: make(map[string]*key),
+		clock:     serverclock.Clock{Backend: opts.Name, Slack: opts.ClockResolution + opts.ClockSkew},
+		reclaimer: reclaimer{turn: make(chan struct{}, 1)},
+		tokens:    tokenSource{turn: make(chan struct{}, 1), overdue: make(chan struct{}, 1)},
+		gate:      gate.Gate{Width: gateWidth}, keys: make(map[string]*key),
 	}, nil
 }
 

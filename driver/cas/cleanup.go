@@ -51,9 +51,9 @@ func (b *Backend) forgetIdleKeys(idle time.Duration) (records []Record) {
 	return records
 }
 
-// deleteRecords deletes those that are unchanged. It gives up at the first failure, and
-// leaves the rest to a sweep.
-func (b *Backend) deleteRecords(ctx context.Context, records []Record) {
+// deleteRecords deletes those that are unchanged. It gives up at the first failure, leaves
+// the rest to a sweep, and reports false.
+func (b *Backend) deleteRecords(ctx context.Context, records []Record) (complete bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	remove := func(rec Record) (err error) {
@@ -67,6 +67,7 @@ func (b *Backend) deleteRecords(ctx context.Context, records []Record) {
 			}
 		}
 	})
+	return ctx.Err() == nil
 }
 
 // sweep deletes the records that other processes have left behind. It judges them as of

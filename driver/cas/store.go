@@ -15,6 +15,10 @@ const FloorKey = ""
 // ErrConflict is the result of a write whose condition did not hold.
 var ErrConflict = errors.New("the record was changed by another client")
 
+// ErrFull marks a write that had no effect because the store, or a quota, has no room for
+// another record. The backend then deletes the records of free keys, and tries again.
+var ErrFull = errors.New("no room for another record")
+
 // Store keeps one record per key. Keys are UTF-8 strings of up to 512 bytes, and
 // differ if their bytes differ. All methods are safe for concurrent use, and return
 // promptly when their context ends. After a timeout, [context.Cause] matches
@@ -32,7 +36,7 @@ type Store interface {
 	// Put replaces the record that has this version. With an empty version, it creates
 	// a record that does not exist. Otherwise it returns an error that matches
 	// [ErrConflict]. In particular, a version never matches a record that was deleted,
-	// even if the key has a record again.
+	// even if the key has a record again. A creation that a limit prevents matches [ErrFull].
 	//
 	// The write must be durable when Put returns. The result's Key and Data are not read.
 	Put(ctx context.Context, version string, w Write) (Record, error)

@@ -104,7 +104,7 @@ func (b *Backend) raiseFloor(ctx context.Context) error {
 	if f.header = newHeader(); sweep || now < lastSweep {
 		f.Swept = now
 	}
-	if _, err := b.write(ctx, b.tokens.overdue, rec.Version, Write{Key: FloorKey, Data: encode(&f), ID: f.Write}); err != nil {
+	if _, err := b.writeOrMakeRoom(ctx, b.tokens.overdue, rec.Version, Write{Key: FloorKey, Data: encode(&f), ID: f.Write}); err != nil {
 		return err
 	}
 	for i, r := range requests {

@@ -269,7 +269,7 @@ func (k *key) refresh(a *attempt) (*view, error) {
 // put replaces the version of a view, and returns the new view.
 func (k *key) put(ctx context.Context, from *view, next state, info driver.KeyInfo) (*view, error) {
 	asked := k.b.now()
-	rec, err := k.b.write(ctx, k.overdue, from.version, Write{Key: k.name, Data: encode(&next), ID: next.Write, Info: info})
+	rec, err := k.b.writeOrMakeRoom(ctx, k.overdue, from.version, Write{Key: k.name, Data: encode(&next), ID: next.Write, Info: info})
 	if errors.Is(err, ErrConflict) || storeerr.HadNoEffect(err) {
 		return nil, err
 	}

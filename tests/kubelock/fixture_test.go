@@ -39,7 +39,7 @@ func TestKubernetes(t *testing.T) {
 		"Kubectl": kubectl, "EditedLeases": editedLeases, "RetryAfter": retryAfter, "Namespace": namespaceStates,
 		"WithoutWatch": withoutWatch, "Doctor": doctor, "Manifests": manifests, "ShippedRole": shippedRole,
 		"Pod": pod, "CredentialPlugin": credentialPlugin, "PluginDuringJob": pluginDuringJob,
-		"Cleanup": cleanup, "TakeOver": takeOver, "Daemon": daemon, "Restored": restored,
+		"Cleanup": cleanup, "TakeOver": takeOver, "Daemon": daemon, "Restored": restored, "Quota": quota,
 	} {
 		run(t, name, true, scenario)
 	}

@@ -66,6 +66,13 @@ var casMutants = []mutant{
 		pkg:  "./driver/cas", test: "^TestClockOfAClientSweepsNoLock$",
 	},
 	{
+		name: "cas/held-record-makes-room",
+		file: "driver/cas/room.go",
+		old:  " && v.vacant(b.now())",
+		new:  "",
+		pkg:  "./driver/cas", test: "^TestStoreThatStaysFull$",
+	},
+	{
 		name: "cas/sweep-trusts-clock-step",
 		file: "driver/cas/tokens.go",
 		old:  "b.sweep(time.UnixMicro(lastSweep))",
