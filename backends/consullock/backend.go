@@ -32,7 +32,8 @@ type Backend struct {
 	client      *api.Client
 	opts        Options
 	closeClient func()
-	reserve     *reserve // nil if the client is the application's
+	reserve     *reserve  // nil if the client is the application's
+	agents      *failover // likewise
 
 	identified    atomic.Bool // the agent is known to be a supported Consul
 	usedAgentNode atomic.Bool // a session was created on the agent's node

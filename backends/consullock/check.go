@@ -113,6 +113,8 @@ func (b *Backend) fixFor(err error) string {
 		return "use the agent's HTTP or HTTPS port, 8500 or 8501 by default"
 	case is(err, ProblemKeyName):
 		return keyNameFix
+	case is(err, ProblemClusters):
+		return "list the agents of one cluster, and name the datacenter if they are in several"
 	case is(err, ProblemDatacenter):
 		return "correct the datacenter, or omit it to use the agent's"
 	}

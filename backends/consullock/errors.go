@@ -7,16 +7,15 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"slices"
 	"strings"
-	"syscall"
 
 	"github.com/hashicorp/consul/api"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/connerr"
 	"github.com/go-dlm/dlm/internal/backend/httpreply"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
@@ -54,6 +53,8 @@ const (
 	ProblemForeign Problem = "foreign key"
 	// ProblemFormat: a lock has a record in a format that this version cannot read.
 	ProblemFormat Problem = "unknown record format"
+	// ProblemClusters: the agents belong to different clusters or datacenters.
+	ProblemClusters Problem = "different clusters"
 )
 
 // ServerError reports a failure caused by the server's state or configuration. It
@@ -219,6 +220,9 @@ func (b *Backend) byTransport(err error) error {
 		return problem(ProblemTLS, err, "")
 	case isOp && op.Op == "dial", strings.Contains(text, "TLS handshake"):
 		// There was no connection to send it on.
+		if closedByPeer(err) {
+			err = fmt.Errorf("%w (%s)", err, connectionLimitHint)
+		}
 		return fmt.Errorf("%w: consullock: %w", driver.ErrNotApplied, err)
 	case b.identified.Load():
 		// The agent is Consul, so the response was damaged and the request may have applied.
@@ -243,7 +247,7 @@ func (b *Backend) byTransport(err error) error {
 // limit it does so without reading the request, and the 429 response is often lost.
 // net/http does not export its errors for a connection that closes before use.
 func closedByPeer(err error) bool {
-	return errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) ||
+	return connerr.ClosedByPeer(err) ||
 		strings.Contains(err.Error(), "server closed idle connection") || strings.Contains(err.Error(), "readLoopPeekFailLocked")
 }
 

@@ -37,7 +37,7 @@ func Open(cfg *Config, opts *Options) (*Backend, error) {
 	if err != nil {
 		return nil, err
 	}
-	b.closeClient, b.reserve = transport.closeIdle, transport.reserve
+	b.closeClient, b.reserve, b.agents = transport.closeIdle, transport.reserve, transport
 	return b, nil
 }
 

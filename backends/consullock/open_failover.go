@@ -37,7 +37,8 @@ type failover struct {
 	hosts     []string
 	token     func() string // replaces the client's token unless it returns ""
 
-	current atomic.Int64 // index into hosts
+	current  atomic.Int64 // index into hosts
+	compared atomic.Int64 // current when the agents were last compared, or -1
 }
 
 func newFailover(cfg *Config) *failover {
@@ -52,6 +53,7 @@ func newFailover(cfg *Config) *failover {
 		IdleConnTimeout:     idleConnTimeout,
 	}}
 	t.reserve = newReserve(t.transport)
+	t.compared.Store(-1)
 	return t
 }
 
@@ -77,17 +79,25 @@ func (t *failover) send(req *http.Request, agent int64) (*http.Response, error) 
 	return t.transport.RoundTrip(req)
 }
 
+// addressed returns a copy of a request for one agent, with the current token.
+func (t *failover) addressed(req *http.Request, host string) *http.Request {
+	one := req.Clone(req.Context())
+	one.URL.Host, one.Host = host, host
+	if token := t.token(); token != "" {
+		one.Header.Set("X-Consul-Token", token)
+	}
+	return one
+}
+
 // RoundTrip implements [http.RoundTripper].
 func (t *failover) RoundTrip(req *http.Request) (*http.Response, error) {
+	if host, ok := req.Context().Value(agentKey{}).(string); ok {
+		return t.transport.RoundTrip(t.addressed(req, host))
+	}
 	var errs []error
 	for range t.hosts {
 		n := t.current.Load()
-		host := t.hosts[n]
-		one := req.Clone(req.Context())
-		one.URL.Host, one.Host = host, host
-		if token := t.token(); token != "" {
-			one.Header.Set("X-Consul-Token", token)
-		}
+		one := t.addressed(req, t.hosts[n])
 		if req.Body != nil && req.GetBody != nil {
 			body, err := req.GetBody()
 			if err != nil {

@@ -104,7 +104,7 @@ func (b *Backend) createSession(ctx context.Context, ttl time.Duration) (session
 		return s, b.hiddenKeys()
 	default:
 		s.Guard = int64(out.kvs[0].ModifyIndex)
-		return s, nil
+		return s, b.compareAgents(ctx, &s)
 	}
 }
 

@@ -131,7 +131,7 @@ func (a *acquisition) createFailed(ctx context.Context, err error, sessions []*s
 	applied := false
 	if hasProblem(err, ProblemNoSpace) {
 		// etcd applies the request that exhausts the quota, and still returns this error.
-		if resp, readErr := b.transport.kv().Get(ctx, e.name); readErr != nil {
+		if resp, readErr := b.get(ctx, clientv3.OpGet(e.name)); readErr != nil {
 			err = fmt.Errorf("etcdlock: the ticket may have been created: %v", err)
 		} else {
 			applied = len(resp.Kvs) > 0

@@ -79,7 +79,7 @@ func (c *checker) members(ctx context.Context) {
 		c.Addf("member", driver.SeverityCritical, "check the endpoints and the network", "no member responds")
 		return
 	}
-	list, err := c.b.client.MemberList(ctx)
+	list, err := onVoter(c.b, func() (*clientv3.MemberListResponse, error) { return c.b.client.MemberList(ctx) })
 	switch {
 	case err != nil:
 		c.Addf("members", driver.SeverityUnknown, "", "cannot list the members: %v", err)
@@ -124,7 +124,7 @@ func (c *checker) space(s *clientv3.StatusResponse) {
 }
 
 func (c *checker) alarms(ctx context.Context) {
-	list, err := c.b.client.AlarmList(ctx)
+	list, err := onVoter(c.b, func() (*clientv3.AlarmResponse, error) { return c.b.client.AlarmList(ctx) })
 	if err != nil {
 		c.Addf("alarms", driver.SeverityUnknown, "", "the alarms cannot be read: %v", err)
 		return
@@ -148,9 +148,11 @@ func (c *checker) alarms(ctx context.Context) {
 // permissions checks read and write access without writing.
 func (c *checker) permissions(ctx context.Context) {
 	name := c.b.opts.Prefix + sessionSection + "check"
-	_, err := c.b.client.Txn(ctx).If(createdAt(name, -1)).
-		Then(clientv3.OpPut(name, "")).
-		Else(clientv3.OpGet(c.b.opts.Prefix, clientv3.WithRange(after(c.b.opts.Prefix)), clientv3.WithLimit(1))).Commit()
+	_, err := c.b.send(ctx, txn{
+		conds:     []clientv3.Cmp{createdAt(name, -1)},
+		then:      []clientv3.Op{clientv3.OpPut(name, "")},
+		otherwise: []clientv3.Op{clientv3.OpGet(c.b.opts.Prefix, clientv3.WithRange(after(c.b.opts.Prefix)), clientv3.WithLimit(1))},
+	})
 	switch err = c.b.diagnose(c.b.classify(ctx, err)); {
 	case err == nil:
 		c.Addf("rights", driver.SeverityOK, "", "the user can read and write the prefix")
@@ -181,9 +183,9 @@ func oldRevision(current int64) int64 {
 // history finds out whether the history is compacted now and then.
 func (c *checker) history(ctx context.Context) {
 	name := c.b.opts.Prefix + sessionSection + "check"
-	resp, err := c.b.client.Get(ctx, name)
+	resp, err := c.b.get(ctx, clientv3.OpGet(name))
 	if err == nil && oldRevision(resp.Header.Revision) > 0 {
-		_, err = c.b.client.Get(ctx, name, clientv3.WithRev(oldRevision(resp.Header.Revision)))
+		_, err = c.b.get(ctx, clientv3.OpGet(name, clientv3.WithRev(oldRevision(resp.Header.Revision))))
 	} else if err == nil {
 		err = rpctypes.ErrCompacted // there is not that much of it
 	}
@@ -210,11 +212,11 @@ func compacted(err error) driver.Finding {
 
 // lease finds out the shortest TTL.
 func (c *checker) lease(ctx context.Context) {
-	granted, err := c.b.client.Grant(ctx, 1)
+	granted, err := c.b.leases.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: 1}, waitForReady)
 	if err != nil {
 		c.Addf("lease", driver.SeverityCritical, "", "cannot create a lease: %v", err)
 		return
 	}
-	_, _ = c.b.client.Revoke(ctx, granted.ID) // or it expires
+	_, _ = c.b.leases.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: granted.ID}) // or it expires
 	c.Addf("lease", driver.SeverityOK, "", "the shortest TTL is %ds", granted.TTL)
 }

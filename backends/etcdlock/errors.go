@@ -47,6 +47,8 @@ const (
 	// ProblemCorrupt: the members' data differ, and the server has raised the
 	// alarm for it.
 	ProblemCorrupt Problem = "corrupt"
+	// ProblemClusters: the endpoints belong to different clusters.
+	ProblemClusters Problem = "different clusters"
 )
 
 // ServerError reports a failure caused by the server's state or configuration.

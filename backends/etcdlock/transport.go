@@ -18,6 +18,7 @@ import (
 
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/latency"
+	"github.com/go-dlm/dlm/internal/backend/sharedread"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
@@ -52,6 +53,10 @@ type transport struct {
 	checkPause  time.Duration         // after a check; used only while checking is set
 	lastFailure atomic.Pointer[error] // nil after a response from etcd
 
+	clusterID                  atomic.Uint64 // the last that the endpoints agreed on
+	roundTrip                  atomic.Int64  // of the request that started the latest comparison
+	comparisons, voterSearches *sharedread.Group[struct{}]
+
 	mu   sync.Mutex
 	conn *connection
 }
@@ -60,6 +65,7 @@ func newTransport(client *clientv3.Client, tasks *task.Group, probed string) *tr
 	t := &transport{client: client, tasks: tasks, probed: probed, checkPause: silentAfter}
 	t.stockKV = clientv3.NewKVFromKVClient(pb.NewKVClient(t), client)
 	t.conn = t.newConnection(client.ActiveConnection())
+	t.comparisons, t.voterSearches = sharedread.New(tasks, t.compareEndpoints), sharedread.New(tasks, t.findVoter)
 	return t
 }
 
@@ -79,9 +85,15 @@ func (t *transport) clientClosed() bool {
 // Invoke implements [grpc.ClientConnInterface].
 func (t *transport) Invoke(ctx context.Context, method string, req, reply any, opts ...grpc.CallOption) error {
 	for sends := 1; ; sends++ {
-		err := t.current().invoke(ctx, method, req, reply, opts)
-		if err != nil && t.clientClosed() {
+		conn, sent := t.current(), time.Now()
+		err := conn.invoke(ctx, method, req, reply, opts)
+		switch {
+		case err == nil:
+			return t.checkCluster(ctx, reply, time.Since(sent))
+		case t.clientClosed():
 			return errClientClosed
+		case fromLearner(err) && sends < maxSends && conn.leaveLearner(ctx):
+			continue
 		}
 		retry := errors.Is(err, errReplaced) || status.Code(err) == codes.Unavailable || interrupted(err)
 		if !retry || !slices.Contains(repeatable, method) || sends == maxSends {
@@ -119,6 +131,8 @@ type connection struct {
 	t       *transport
 	inUse   context.Context
 	abandon context.CancelFunc
+
+	reachesLearner atomic.Bool
 }
 
 func (t *transport) newConnection(conn *grpc.ClientConn) *connection {
@@ -166,7 +180,7 @@ func (c *connection) invoke(parent context.Context, method string, req, reply an
 	if err == nil {
 		c.t.latency.Observe(time.Since(sent))
 	}
-	switch r, ok := reply.(interface{ GetHeader() *pb.ResponseHeader }); {
+	switch r, ok := reply.(response); {
 	case err == nil && ok && r.GetHeader() == nil:
 		err = errBadResponse
 	case err != nil && (parent.Err() != nil || endedAtServer(parent, err) != nil):
@@ -183,5 +197,5 @@ func (c *connection) NewStream(ctx context.Context, desc *grpc.StreamDesc, metho
 	if c.t.clientClosed() {
 		return nil, errClientClosed
 	}
-	return c.ClientConn.NewStream(withAuthVia(ctx, c.t), desc, method, opts...)
+	return c.ClientConn.NewStream(withAuthVia(ctx, c.t), desc, method, append(slices.Clip(opts), c.leaveLearnerAfterStream())...)
 }

@@ -127,17 +127,17 @@ func (c *connection) probeEndpoints(ctx context.Context) {
 			// A refused token is a response too. Replacing it would take long on a busy server.
 			ctx, responded := context.WithCancel(ctx)
 			defer responded()
-			_ = c.t.probe(ctx, c.ClientConn, waitForReady, grpc.OnFinish(func(error) { responded() }))
+			_, _ = c.t.probe(ctx, c.ClientConn, waitForReady, grpc.OnFinish(func(error) { responded() }))
 		})
 	}
 	probes.Wait()
 }
 
 // probe sends a linearizable read, which a member without a quorum does not answer.
-func (t *transport) probe(ctx context.Context, conn *grpc.ClientConn, opts ...grpc.CallOption) (err error) {
+func (t *transport) probe(ctx context.Context, conn *grpc.ClientConn, opts ...grpc.CallOption) (_ *pb.ResponseHeader, err error) {
 	defer pkg.Recover(&err)
-	_, err = pb.NewKVClient(conn).Range(withAuthVia(ctx, conn), &pb.RangeRequest{Key: []byte(t.probed)}, opts...)
-	return err
+	resp, err := pb.NewKVClient(conn).Range(withAuthVia(ctx, conn), &pb.RangeRequest{Key: []byte(t.probed)}, opts...)
+	return resp.GetHeader(), err
 }
 
 // dialSpare connects to all endpoints. It returns the first connection that serves
@@ -154,7 +154,7 @@ func (t *transport) dialSpare(ctx context.Context) (first *grpc.ClientConn) {
 				return
 			}
 			won := false
-			if err := t.probe(ctx, conn); err == nil {
+			if _, err := t.probe(ctx, conn); err == nil {
 				once.Do(func() { first, won = conn, true })
 				cancel()
 			} else if ctx.Err() == nil && endedAtServer(ctx, err) == nil {

@@ -3,6 +3,7 @@ package etcdlock
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -113,7 +114,9 @@ func (b *Backend) send(ctx context.Context, t txn) (_ result, err error) {
 	b.mu.Lock()
 	sent, before := time.Now(), b.revision
 	b.mu.Unlock()
-	resp, err := b.transport.kv().Txn(ctx).If(t.comparisons()...).Then(t.then...).Else(t.otherwise...).Commit()
+	resp, err := onVoter(b, func() (*clientv3.TxnResponse, error) {
+		return b.transport.kv().Txn(ctx).If(t.comparisons()...).Then(t.then...).Else(t.otherwise...).Commit()
+	})
 	if err != nil {
 		return result{}, err
 	}
@@ -135,7 +138,7 @@ func (b *Backend) commitHedged(ctx context.Context, delay time.Duration, ops ...
 
 // get runs one read. Unlike a transaction, it is repeated after a failover.
 func (b *Backend) get(ctx context.Context, op clientv3.Op) (*clientv3.GetResponse, error) {
-	resp, err := b.transport.kv().Do(ctx, op)
+	resp, err := onVoter(b, func() (clientv3.OpResponse, error) { return b.transport.kv().Do(ctx, op) })
 	return resp.Get(), b.classify(ctx, err)
 }
 
@@ -171,6 +174,10 @@ func (b *Backend) observeRevision(sent time.Time, before, rev int64) {
 		b.revision = max(b.revision, rev)
 		return
 	}
+	// The handler is the application's, and must not run under the mutex.
+	b.tasks.Go(func() {
+		slog.Warn("etcdlock: "+errRevisionFell.Error(), "revision", rev, "previous", before, "fix", "raise token_offset above the previous revision")
+	})
 	b.revision, b.purgedAt = rev, min(b.purgedAt, rev)
 	clear(b.checked)
 	for _, l := range b.listeners {

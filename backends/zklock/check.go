@@ -29,6 +29,8 @@ const (
 
 const authFix = "set Options.Auth (in a URL, user and password) to a user that the servers know"
 
+const listOne = "list the servers of one ensemble only"
+
 // checkTimeout bounds the checks on one session or server, including connecting.
 const checkTimeout = 5 * time.Second
 
@@ -72,6 +74,9 @@ func (c *checker) session(ctx context.Context) bool {
 	}
 	c.Findings = append(c.Findings, driver.Finding{Check: checkConnection, Server: s.conn.Server(), Detail: "session established"})
 	c.timeout(s)
+	if e, ok := errors.AsType[*ServerError](s.awaitEnsemble(ctx)); ok && e.Problem == ProblemEnsembles {
+		c.Addf(checkEnsemble, driver.SeverityCritical, listOne, "%s", e.Detail)
+	}
 	if _, err := detached(ctx, b, func() (struct{}, error) { return struct{}{}, s.probePermissions(ctx) }); err != nil {
 		fix := "grant the user CREATE, DELETE, READ and WRITE on and below " + b.root + ", for example with setAcl " + b.root + " auth::cdrwa"
 		if e, ok := errors.AsType[*ServerError](err); ok && e.Problem == ProblemAuth {

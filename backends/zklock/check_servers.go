@@ -68,7 +68,6 @@ func (c *checker) version(version string) {
 
 // ensemble evaluates the number of servers in each mode.
 func (c *checker) ensemble(modes map[string]int) {
-	const listOne = "list the servers of one ensemble only"
 	switch voters, standalone := modes["leader"]+modes["follower"], modes["standalone"]; {
 	case standalone > 1:
 		c.Addf(checkEnsemble, driver.SeverityCritical, listOne, "%d servers are standalone, so each can grant the same lock", standalone)

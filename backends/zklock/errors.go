@@ -35,6 +35,8 @@ const (
 	ProblemFormat Problem = "unknown format"
 	// ProblemCapacity: the backend's sessions have no room for another node.
 	ProblemCapacity Problem = "too many locks"
+	// ProblemEnsembles: the servers belong to different ensembles.
+	ProblemEnsembles Problem = "different ensembles"
 )
 
 // ServerError reports a failure caused by the server's configuration. The call had

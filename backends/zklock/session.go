@@ -13,6 +13,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/batch"
 	"github.com/go-dlm/dlm/internal/backend/sharedread"
+	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
 // session is one ZooKeeper session with its own client. After an expiry the client
@@ -28,6 +29,8 @@ type session struct {
 	syncs  *sharedread.Group[struct{}]
 	queues *sharedread.Group[queue]
 	logins *sharedread.Group[int]
+	// ensemble must pass before the session creates a lock.
+	ensemble *task.Setup
 
 	keyIndex atomic.Pointer[keyIndex]
 
@@ -78,6 +81,7 @@ func (b *Backend) openSession() (*session, error) {
 	s.conn, s.sender = conn, newSender(b.opts.ACL, s.commit)
 	s.syncs = sharedread.New(b.tasks, func(context.Context, string) (struct{}, error) { return struct{}{}, s.sync() })
 	s.queues, s.logins = sharedread.New(b.tasks, s.fetchQueue), sharedread.New(b.tasks, s.login)
+	s.ensemble = task.NewSetup(b.tasks, s.compareServers)
 	b.tasks.Go(func() { s.closeWhenEnded(clientEvents) })
 	return s, nil
 }

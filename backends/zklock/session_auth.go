@@ -28,14 +28,19 @@ func (s *session) authenticate() {
 	}
 }
 
+// currentAuth returns the credentials for a new login, or "".
+func (o *Options) currentAuth() string {
+	if o.authSource != nil {
+		return o.authSource()
+	}
+	return o.Auth
+}
+
 // login adds the current credentials to the session's identities, and returns how
 // many it has. It serves session.logins. ZooKeeper cannot remove an identity.
 func (s *session) login(context.Context, string) (identities int, err error) {
 	defer pkg.Recover(&err)
-	auth := s.b.opts.Auth
-	if source := s.b.opts.authSource; source != nil {
-		auth = source()
-	}
+	auth := s.b.opts.currentAuth()
 	s.b.mu.Lock()
 	known := slices.Contains(s.identities, auth)
 	s.lastLogin = time.Now()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/go-zookeeper/zk"
 
+	"github.com/go-dlm/dlm/internal/backend/connerr"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
@@ -67,13 +68,19 @@ func (s *session) redialPause() time.Duration {
 
 // dialLimits returns the time for an attempt to connect, and for that and the handshake. A
 // hung server must leave enough of the session to try another, so both are short until all
-// servers have timed out in a row. The servers may then be only slow.
+// servers have timed out in a row. The servers may then be only slow. A session that is not
+// established yet has nothing to lose, so it is impatient only once, and only if there is
+// another server to try.
 func (s *session) dialLimits(clientLimit time.Duration) (connect, handshake time.Duration) {
 	s.b.mu.Lock()
 	defer s.b.mu.Unlock()
 	limit := min(max(s.b.opts.SessionTimeout/10, 250*time.Millisecond), 5*time.Second)
-	if s.dialTimeouts >= len(s.b.servers) {
-		return 2 * limit, 4 * limit
+	shortAttempts := len(s.b.servers)
+	if s.id == 0 {
+		shortAttempts = min(shortAttempts-1, 1)
+	}
+	if s.dialTimeouts >= shortAttempts {
+		return 5 * limit, 5 * limit
 	}
 	return min(clientLimit, limit), 2 * limit
 }
@@ -86,6 +93,9 @@ func (s *session) dial(network, addr string, timeout time.Duration) (net.Conn, e
 	start := time.Now()
 	connectLimit, handshakeLimit := s.dialLimits(timeout)
 	conn, err := s.b.connect(network, addr, connectLimit)
+	if connerr.ClosedByPeer(err) {
+		return nil, s.dialFailed(sessionRefused(addr, err))
+	}
 	if err != nil {
 		return nil, s.dialFailed(fmt.Errorf("%s: %w", addr, err))
 	}
@@ -94,8 +104,13 @@ func (s *session) dial(network, addr string, timeout time.Duration) (net.Conn, e
 	if s.ended() {
 		return nil, errors.Join(zk.ErrClosing, conn.Close())
 	}
-	s.socket = &socket{Conn: conn, s: s, dialed: start, handshakeDeadline: start.Add(handshakeLimit)}
+	s.socket = &socket{Conn: conn, s: s, addr: addr, dialed: start, handshakeDeadline: start.Add(handshakeLimit)}
 	return s.socket, nil
+}
+
+// sessionRefused lists why a server may close a new connection. It never gives a reason.
+func sessionRefused(addr string, err error) error {
+	return fmt.Errorf("%s did not accept the session (check maxClientCnxns, quorum, TLS and any proxy): %w", addr, err)
 }
 
 func (s *session) dialFailed(err error) error {
@@ -139,6 +154,7 @@ func (b *Backend) connect(network, addr string, timeout time.Duration) (net.Conn
 type socket struct {
 	net.Conn
 	s                 *session
+	addr              string // as in the list of servers
 	dialed            time.Time
 	handshakeDeadline time.Time
 	header            []byte // the first headerLen bytes received
@@ -175,7 +191,7 @@ func (c *socket) Read(p []byte) (int, error) {
 		return 0, c.s.dialFailed(&ServerError{Problem: ProblemNotZooKeeper, Detail: c.RemoteAddr().String()})
 	}
 	if err != nil {
-		err = c.s.dialFailed(fmt.Errorf("%s did not accept the session (check quorum, maxClientCnxns, TLS and any proxy): %w", c.RemoteAddr(), err))
+		err = c.s.dialFailed(sessionRefused(c.addr, err))
 	}
 	return n, err
 }

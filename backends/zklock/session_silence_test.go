@@ -35,16 +35,16 @@ func openSlow(t *testing.T, delay time.Duration) *Backend {
 }
 
 func TestSlowHandshakeCompletes(t *testing.T) {
-	// The first attempt ends after 4s, and the second follows a pause of 40ms.
-	for delay, want := range map[time.Duration]time.Duration{3 * time.Second: 3 * time.Second, 6 * time.Second: 10040 * time.Millisecond} {
+	// There is no other server to try, so the first attempt waits.
+	for _, delay := range []time.Duration{3 * time.Second, 4 * time.Second, 9 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
 			b := openSlow(t, delay)
-			time.Sleep(want)
+			time.Sleep(delay)
 			synctest.Wait()
 			b.mu.Lock()
 			defer b.mu.Unlock()
 			if !b.sessions[0].connected {
-				t.Errorf("a handshake of %v has not completed after %v", delay, want)
+				t.Errorf("a handshake of %v has not completed", delay)
 			}
 		})
 	}

@@ -47,6 +47,7 @@ func StartEtcdCluster(tb TB, n int, cfg *EtcdConfig) []*Etcd {
 	spec := memberSpec{what: "etcd", bin: cmp.Or(cfg.Program, etcdProgram(tb, cfg.Old)), count: n, extraPorts: 1, tls: cfg.TLS}
 	return startMembers(tb, spec, func(i int, all []*Etcd) {
 		e := all[i]
+		e.old = cfg.Old
 		e.argv, e.ready = func() []string { return e.args(cfg, all) }, e.healthy
 	})
 }
@@ -54,7 +55,10 @@ func StartEtcdCluster(tb TB, n int, cfg *EtcdConfig) []*Etcd {
 // Etcd is one member. It keeps its ports and directory across restarts. Its
 // methods are safe for concurrent use, but those that fail the test are for the
 // test's goroutine.
-type Etcd struct{ member }
+type Etcd struct {
+	member
+	old bool
+}
 
 func (e *Etcd) name() string { return fmt.Sprintf("n%d", e.port) }
 

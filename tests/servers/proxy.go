@@ -35,6 +35,7 @@ type Proxy struct {
 	mu      sync.Mutex
 	changed chan struct{} // closed and replaced at each change of what follows
 	target  string
+	source  net.Addr // of new connections to the server, or nil
 	hold    [2]bool
 	delay   [2]time.Duration
 	rate    [2]int       // bits per second, or 0
@@ -209,9 +210,8 @@ func (p *Proxy) serve(ctx context.Context, l *link) {
 		return
 	}
 	p.mu.Lock()
-	target := p.target
+	target, d := p.target, net.Dialer{LocalAddr: p.source}
 	p.mu.Unlock()
-	var d net.Dialer
 	c, err := d.DialContext(ctx, "tcp", target)
 	if err != nil {
 		p.end(l, reset)

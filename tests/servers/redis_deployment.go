@@ -156,3 +156,22 @@ func (d *RedisDeployment) EachProxy(fault func(*Proxy)) {
 		fault(p)
 	}
 }
+
+// Snapshot saves an RDB file on each primary. restore kills them all, and starts them on those files.
+func (d *RedisDeployment) Snapshot(tb TB) (restore func()) {
+	for _, r := range d.Primaries {
+		r.MustDo("SAVE")
+	}
+	return func() {
+		for _, r := range d.Primaries {
+			r.Kill()
+		}
+		for _, r := range d.Primaries {
+			r.Restart()
+			addRedisUser(r)
+		}
+		if d.topology == "cluster" {
+			d.announceProxies(tb)
+		}
+	}
+}

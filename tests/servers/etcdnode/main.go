@@ -33,6 +33,7 @@ func run() error {
 	peer := flag.String("listen-peer-urls", "", "where it listens for other members")
 	flag.StringVar(&cfg.InitialCluster, "initial-cluster", "", "all members: name=URL,name=URL")
 	flag.StringVar(&cfg.InitialClusterToken, "initial-cluster-token", "", "tells clusters from each other")
+	flag.StringVar(&cfg.ClusterState, "initial-cluster-state", cfg.ClusterState, "new or existing")
 	flag.UintVar(&cfg.TickMs, "heartbeat-interval", cfg.TickMs, "milliseconds")
 	flag.UintVar(&cfg.ElectionMs, "election-timeout", cfg.ElectionMs, "milliseconds")
 	flag.Int64Var(&cfg.QuotaBackendBytes, "quota-backend-bytes", 0, "largest size of the database")
