@@ -67,12 +67,17 @@ func (v *vote) collectBallots(ctx context.Context) {
 	call := b.ownerCall(acquireScript, v.owner.id,
 		server.Micros(v.req.TTL), server.Channel(opts.Prefix, v.req.Manager), opts.retention(),
 		server.TicketLifetime(v.req, opts.LivenessWindow), v.proposal, v.number, server.Micros(opts.quarantine()))
+	var responders instances
 	v.round = broadcast(ctx, b, v.timing, func(ctx context.Context, n *node) (ballot, error) {
 		reply, err := n.do(ctx, call)
 		if err != nil {
 			return ballot{}, err
 		}
-		return readBallot(reply, &b.clock)
+		cast, err := readBallot(reply, &b.clock)
+		if err != nil {
+			return ballot{}, err
+		}
+		return cast, responders.claim(n, reply.Text())
 	})
 	v.waitWithoutGrace(ctx, func() bool { return v.hasMajority() || len(v.errs) >= v.majority })
 	if v.hasMajority() {

@@ -32,8 +32,9 @@ func (b *Backend) Extend(ctx context.Context, batch []driver.Renewal) {
 		leases[i], refs[i] = r.Lease, b.owners.open(r.Lease.Key, r.Lease.Owner)
 		renewals[i] = renewal{r.Lease, refs[i].returnedToken() == r.Lease.Token}
 	}
+	var responders instances
 	r := b.broadcastStatus(ctx, s, func(ctx context.Context, n *node) ([]int64, error) {
-		return b.renewOn(ctx, n, renewals)
+		return b.renewOn(ctx, n, &responders, renewals)
 	}, leases...)
 	// If the first nodes disagree about every lease, no result is kept waiting for a slow one.
 	r.waitWithoutGrace(ctx, r.anyDecided)
@@ -55,13 +56,13 @@ type renewal struct {
 
 // renewOn renews leases on one node. The node may be a proxy that runs a script on the
 // shard of its first key, so only a script of its own can tell that a grant is missing.
-func (b *Backend) renewOn(ctx context.Context, n *node, renewals []renewal) (statuses []int64, err error) {
+func (b *Backend) renewOn(ctx context.Context, n *node, responders *instances, renewals []renewal) (statuses []int64, err error) {
 	if len(renewals) == 1 {
-		return n.statuses(ctx, b.renewalCall(false, renewals...), 1)
+		return b.sendRenewals(ctx, n, responders, renewals...)
 	}
 	statuses = slices.Repeat([]int64{server.StatusGone}, len(renewals))
 	if n.setupError() == nil && n.conn.RenewsTogether(ctx) {
-		if statuses, err = n.statuses(ctx, b.renewalCall(false, renewals...), len(renewals)); err != nil {
+		if statuses, err = b.sendRenewals(ctx, n, responders, renewals...); err != nil {
 			return nil, err
 		}
 	}
@@ -73,7 +74,7 @@ func (b *Backend) renewOn(ctx context.Context, n *node, renewals []renewal) (sta
 		}
 		wg.Go(func() {
 			var alone []int64
-			if alone, errs[i] = n.statuses(ctx, b.renewalCall(false, renewals[i]), 1); errs[i] == nil {
+			if alone, errs[i] = b.sendRenewals(ctx, n, responders, renewals[i]); errs[i] == nil {
 				statuses[i] = alone[0]
 			}
 		})
@@ -83,6 +84,21 @@ func (b *Backend) renewOn(ctx context.Context, n *node, renewals []renewal) (sta
 		err = errors.New(err.Error()) // other leases may have been renewed
 	}
 	return statuses, err
+}
+
+// sendRenewals renews leases with one script, and returns their statuses.
+func (b *Backend) sendRenewals(ctx context.Context, n *node, responders *instances, renewals ...renewal) ([]int64, error) {
+	reply, err := n.do(ctx, b.renewalCall(false, renewals...))
+	if err != nil {
+		return nil, err
+	}
+	err = reply.ExpectLen(len(renewals) + 1)
+	statuses := make([]int64, len(renewals))
+	for i := range statuses {
+		statuses[i] = reply.Int()
+	}
+	runID := reply.Text()
+	return statuses, cmp.Or(err, reply.Err(), responders.claim(n, runID))
 }
 
 func (b *Backend) renewalCall(restore bool, renewals ...renewal) server.Call {

@@ -1,7 +1,6 @@
 package quorum
 
 import (
-	"cmp"
 	"context"
 
 	"github.com/go-dlm/dlm/backends/redislock/internal/server"
@@ -22,18 +21,14 @@ func (b *Backend) broadcastStatus(
 	return statusRound{round: broadcast(ctx, b, s, request), leases: leases, majority: b.majority}
 }
 
-// statuses makes a call about a number of leases.
-func (n *node) statuses(ctx context.Context, call server.Call, leases int) ([]int64, error) {
+// status makes a call about one lease.
+func (n *node) status(ctx context.Context, call server.Call) ([]int64, error) {
 	reply, err := n.do(ctx, call)
 	if err != nil {
 		return nil, err
 	}
-	err = reply.ExpectLen(leases)
-	statuses := make([]int64, leases)
-	for i := range statuses {
-		statuses[i] = reply.Int()
-	}
-	return statuses, cmp.Or(err, reply.Err())
+	status := reply.Int()
+	return []int64{status}, reply.Err()
 }
 
 // nodesWith counts the nodes that returned a status for lease i.

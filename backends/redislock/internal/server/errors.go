@@ -15,6 +15,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/connerr"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
@@ -140,7 +141,12 @@ func Classify(err error) error {
 		return Permanent(ProblemNotRedis, err, "")
 	case fromSentinels(err):
 		return storeerr.NotApplied(&driver.UnreachableError{Err: wrapped})
-	case NotConnected(err):
+	}
+	if connerr.ClosedByPeer(err) {
+		// The server says why, but go-redis takes that for the refusal of HELLO and goes on.
+		wrapped = fmt.Errorf("%w (if the server is running, it may have reached maxclients)", wrapped)
+	}
+	if NotConnected(err) {
 		return storeerr.NotApplied(wrapped)
 	}
 	return wrapped
@@ -164,7 +170,9 @@ var scriptLocation = regexp.MustCompile(`^(?:Error running script .*)?@?user_scr
 func classifyRefusal(err error, message string) error {
 	wrapped := fmt.Errorf("redislock: %w", err)
 	switch text := scriptLocation.ReplaceAllString(message, ""); {
-	case startsWith(text, "NOSCRIPT", "LOADING", "NOREPLICAS", "MISCONF", "BUSY ", "max number of clients"),
+	case startsWith(text, "max number of clients"):
+		return storeerr.NotApplied(fmt.Errorf("%w; raise the server's maxclients, or close other connections", wrapped))
+	case startsWith(text, "NOSCRIPT", "LOADING", "NOREPLICAS", "MISCONF", "BUSY "),
 		startsWith(text, "CLUSTERDOWN", "MASTERDOWN", "TRYAGAIN", "MOVED", "ASK"):
 		return storeerr.NotApplied(wrapped)
 	case startsWith(text, "READONLY"):

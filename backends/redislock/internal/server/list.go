@@ -55,7 +55,7 @@ func (c *Conn) scanCluster(ctx context.Context, pattern string) ([]string, error
 	names, errs := make([][]string, len(nodes)), make([]error, len(nodes))
 	var wg sync.WaitGroup
 	for i, node := range nodes {
-		wg.Go(func() { names[i], errs[i] = scanInUse(ctx, node, c.clockOf(target{node: node}), pattern) })
+		wg.Go(func() { names[i], errs[i] = c.scanInUse(ctx, node, c.clockOf(target{node: node}), pattern) })
 	}
 	wg.Wait()
 	return slices.Concat(names...), cmp.Or(errs...)
@@ -67,7 +67,7 @@ func (c *Conn) scanAddress(ctx context.Context, pattern string) ([]string, error
 		return nil, err
 	}
 	if t.Layout != redisclient.Sharded {
-		return scanInUse(ctx, c.client, &c.clock, pattern, c.Prefix+"{"+ProbeTag+"}")
+		return c.scanInUse(ctx, c.client, &c.clock, pattern, c.Prefix+"{"+ProbeTag+"}")
 	}
 	if err := c.checkScanFinds(ctx, t.Keys); err != nil {
 		return nil, err
@@ -94,10 +94,12 @@ func (c *Conn) checkScanFinds(ctx context.Context, keys []string) error {
 
 // scanInUse returns the matching names on one server, without most free records. A proxy
 // needs a key to route the script.
-func scanInUse(ctx context.Context, node redis.Cmdable, clock *serverclock.Clock, pattern string, routingKey ...string) ([]string, error) {
+func (c *Conn) scanInUse(ctx context.Context, node sender, clock *serverclock.Clock, pattern string, routingKey ...string) ([]string, error) {
 	names, err := await(ctx, func() (names []string, _ error) {
 		for cursor := "0"; ; {
-			value, err := node.Eval(ctx, scanScript.source, routingKey, cursor, pattern, clock.Bound().String()).Result()
+			value, err := c.database.send(ctx, node, func(to sender) *redis.Cmd {
+				return to.Eval(ctx, scanScript.source, routingKey, cursor, pattern, clock.Bound().String())
+			})
 			if err != nil {
 				return nil, err
 			}

@@ -52,6 +52,7 @@ func (c *Conn) runPipeline(ctx context.Context, batch []*request, withSource boo
 	replicas := c.replicasFor(batch)
 	ack := replicas > 0
 	pipe, direct := c.pipelineFor(ctx, batch, ack)
+	verifyDatabase := c.database.pin(ctx, pipe)
 	add := func(args ...any) command {
 		cmd := command{redis.NewCmd(ctx, args...)}
 		_ = pipe.Process(ctx, cmd) // only queues the command
@@ -83,6 +84,7 @@ func (c *Conn) runPipeline(ctx context.Context, batch []*request, withSource boo
 	start := time.Now()
 	err := execute(ctx, pipe)
 	c.observeDuration(start)
+	misplaced := verifyDatabase()
 	term := ""
 	if watchTerm {
 		term = termAfter(replication, stats)
@@ -97,7 +99,7 @@ func (c *Conn) runPipeline(ctx context.Context, batch []*request, withSource boo
 			clock.Observe(bound, now)
 		}
 		r.reply = NewReply(value)
-		r.err = cmp.Or(cmdErr, r.appendReadBacks(readBacks[i]))
+		r.err = cmp.Or(cmdErr, misplaced, r.appendReadBacks(readBacks[i]))
 		if r.node != nil {
 			r.reply.Node = r.node.Options().Addr
 		}

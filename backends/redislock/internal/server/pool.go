@@ -100,8 +100,8 @@ func (c *Conn) testPools(node *redis.Client) {
 	maps.DeleteFunc(c.lanes, func(id laneID, l *lane) bool { return id.addr == addr && len(l.pipelines) == cap(l.pipelines) })
 }
 
-// leaveReplica closes the idle connections, because the address may lead to a primary by now.
-func (c *Conn) leaveReplica(ctx context.Context) {
+// closeIdle closes the idle connections.
+func (c *Conn) closeIdle(ctx context.Context) {
 	if c.Single == nil {
 		return // a cluster redirects its clients
 	}

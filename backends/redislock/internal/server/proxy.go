@@ -5,10 +5,11 @@ import (
 	"context"
 	"errors"
 	"io"
-	"syscall"
 	"time"
 
 	"github.com/redis/go-redis/v9"
+
+	"github.com/go-dlm/dlm/internal/backend/connerr"
 )
 
 const (
@@ -21,13 +22,11 @@ var errClosingProxy = errors.New("the address is a proxy, such as twemproxy (nut
 
 // explainClosed replaces the error of a closed connection if a proxy is the cause.
 func (c *Conn) explainClosed(ctx context.Context, err error) error {
-	if isClosed(err) && c.Addr() != "" && closesOnHello(ctx, c.Single.Options()) {
+	if connerr.ClosedByPeer(err) && c.Addr() != "" && closesOnHello(ctx, c.Single.Options()) {
 		return Permanent(ProblemNotRedis, errClosingProxy, "")
 	}
 	return err
 }
-
-func isClosed(err error) bool { return errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) }
 
 // closesOnHello reports whether a server responds to PING and then closes the connection
 // on HELLO, with which go-redis begins every connection. It sends no credentials.
@@ -52,5 +51,5 @@ func closesOnHello(ctx context.Context, o *redis.Options) bool {
 		return false
 	}
 	_, err = send("*2\r\n$5\r\nHELLO\r\n$1\r\n2\r\n")
-	return isClosed(err)
+	return connerr.ClosedByPeer(err)
 }

@@ -38,9 +38,12 @@ func (c *Conn) verify(ctx context.Context, node *Conn, tag string) (Info, error)
 		return nil, Permanent(ProblemTooOld, nil, fmt.Sprintf("Redis %s, must be %s or later", v, MinVersion))
 	}
 	if info["role"] == "slave" {
-		c.leaveReplica(ctx)
+		c.closeIdle(ctx) // the address may lead to a primary by now
 		c.reloadSlots()
 		return nil, &Error{Problem: ProblemReplica, Detail: "a replica of " + info["master_host"] + ":" + info["master_port"]}
+	}
+	if err := c.findDatabase(ctx, info); err != nil {
+		return nil, err
 	}
 	denied, err := c.Probe(ctx, tag)
 	if len(denied) > 0 {

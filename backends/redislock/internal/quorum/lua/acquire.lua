@@ -2,8 +2,8 @@
 -- ARGV: owner, TTL, channel, retention, ticket lifetime (0: no ticket), proposed token
 -- and ticket number, vote number, quarantine.
 -- Returns {status, now, token, holder, remaining time, position, ticket number, 1 if the
--- owner already had that ticket}. The status is 0 if refused, 1 if granted, and 2 if the
--- owner already held the key.
+-- owner already had that ticket, run ID}. The status is 0 if refused, 1 if granted, and 2
+-- if the owner already held the key.
 local owner, ttl, channel, retention = ARGV[1], ARGV[2], ARGV[3], ARGV[4]
 local lifetime, proposal, vote = tonumber(ARGV[5]), tonumber(ARGV[6]), tonumber(ARGV[7])
 -- An old proposal, from a client that was suspended, could repeat a forgotten token.
@@ -12,7 +12,7 @@ if math.abs(proposal - now) > 1000000 then proposal = now end
 local repeated = lock.owner == owner
 if repeated then retain(lock, retention) end -- lets a full server update the marker
 local wait = quarantineLeft(ARGV[8])
-if wait > 0 then return {0, now, 0, '', wait, 0, 0, 0} end
+if wait > 0 then return {0, now, 0, '', wait, 0, 0, 0, runID} end
 
 local ticket = lock.queued and tonumber(call('ZSCORE', queue, owner)) or 0
 local queued = ticket > 0 and 1 or 0
@@ -27,7 +27,7 @@ if repeated or (firstWaiter() or owner) == owner and not lock.owner then
   renew(lock, ttl)
   save(lock, not repeated)
   retain(lock, retention)
-  return {repeated and 2 or 1, now, lock.token, '', 0, 1, ticket, queued}
+  return {repeated and 2 or 1, now, lock.token, '', 0, 1, ticket, queued, runID}
 end
 
 local position = 0
@@ -40,5 +40,5 @@ if lifetime > 0 then
   -- PEXPIRE deletes the queue if the clock has just gone back by more than the retention.
   position = (call('ZRANK', queue, owner) or 0) + 1
 end
-if not lock.owner then return {0, now, 0, '', 0, position, ticket, queued} end
-return {0, now, lock.token, lock.owner, remaining(lock.expires, lock.ttl), position, ticket, queued}
+if not lock.owner then return {0, now, 0, '', 0, position, ticket, queued, runID} end
+return {0, now, lock.token, lock.owner, remaining(lock.expires, lock.ttl), position, ticket, queued, runID}

@@ -1,7 +1,8 @@
 -- Renews grants. KEYS: their records.
 -- ARGV: retention, 1 to restore missing grants, then for each: owner, token, TTL, and 1
 -- if the client returned that token.
--- Returns for each 1, or if it is missing 0, or 2 if another owner holds the key.
+-- Returns for each 1, or if it is missing 0, or 2 if another owner holds the key, and
+-- then the run ID.
 local function extend(key, owner, token, ttl, returned)
   local readable, lock = pcall(open, key)
   if not readable then return 2 end -- an unknown record must not fail the whole batch
@@ -24,4 +25,5 @@ local results = {}
 for i, key in ipairs(KEYS) do
   results[i] = extend(key, ARGV[4 * i - 1], tonumber(ARGV[4 * i]), ARGV[4 * i + 1], ARGV[4 * i + 2])
 end
+results[#results + 1] = runID
 return results

@@ -1,6 +1,9 @@
 -- Detects that a node has lost data. The marker holds the time since which the
 -- node has had its data (0: always), the server's run ID, and a fingerprint.
 
+-- The server's run ID, or '' if INFO is denied. quarantineLeft sets it.
+local runID = ''
+
 local function info(section, pattern)
   local text = redis.pcall('INFO', section)
   return type(text) == 'string' and string.match(text, pattern) or nil
@@ -18,9 +21,11 @@ local function quarantineLeft(quarantine)
   local since, run, stored = string.match(text, '^(%d+) (%w*) ?(%S*)$')
   since = tonumber(since)
 
+  runID = run or ''
   local intact = since and since <= now
   if not (intact and saved and stored == fingerprint and now > (saved + 2) * 1000000) then
     local current = info('server', 'run_id:(%w+)')
+    runID = current or ''
     if not current then
       -- Without INFO, a new address is the only sign of a restart.
       intact = intact and string.match(stored, '/(.*)') == address
