@@ -43,6 +43,9 @@ type SQLOptions struct {
 	// schema is a database. Each part has up to 63 lowercase letters, digits and
 	// underscores, and does not start with a digit. Reserved words are allowed.
 	// Defaults to "dlm_fence".
+	//
+	// Without a schema, the name follows the transaction's search_path or USE, like
+	// the names of your own tables. Give one if writers of the same data differ in that.
 	Table string
 }
 

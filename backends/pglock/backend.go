@@ -182,12 +182,12 @@ func (b *backend) enter(ctx context.Context) error {
 	if err := pgsql.Admit(ctx, b.tasks); err != nil {
 		return err
 	}
-	return storeerr.NotApplied(b.setup.Wait(ctx, setupTimedOut))
+	return storeerr.NotApplied(b.setup.Wait(ctx, b.setupTimedOut))
 }
 
 // setupTimedOut is the error of a call whose context ended during verify.
-func setupTimedOut(ctx context.Context) error {
-	return pgsql.NotSent("a connection and the check of the server", ctx.Err())
+func (b *backend) setupTimedOut(ctx context.Context) error {
+	return b.conns.withRefusal(pgsql.NotSent("a connection and the check of the server", ctx.Err()))
 }
 
 func (b *backend) verify(ctx context.Context) error {

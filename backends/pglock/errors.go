@@ -62,6 +62,8 @@ const (
 const (
 	applyHint     = "run `dlm schema apply` or call pglock.CreateSchema (for a migration tool: `dlm schema print` or pglock.SchemaSQL)"
 	collisionHint = "choose another schema or a prefix (schema= or prefix= in the URL, Options.Schema or Options.Prefix in Go)"
+
+	connectionLimitHint = "raise the connection limit of the role, the database or the pooler, or the server's max_connections"
 )
 
 // ServerError reports a failure caused by the server's state or configuration.
@@ -154,7 +156,7 @@ func (o *Options) classify(err error) error {
 	case invalidParameter(err):
 		return pkg.Invalidf("invalid connection parameter: %w", err)
 	case tooManyConnections(err):
-		return fmt.Errorf("%w: pglock: %w; raise the connection limit of the role, the database or the pooler", driver.ErrNotApplied, err)
+		return fmt.Errorf("%w: pglock: %w; %s", driver.ErrNotApplied, err, connectionLimitHint)
 	case code == stateNoDatabase:
 		return problem(ProblemDatabase, err, "")
 	case code == stateNoPrivilege:

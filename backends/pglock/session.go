@@ -68,6 +68,7 @@ type connSource struct {
 	reserving            atomic.Bool
 	listener             atomic.Pointer[listenConn]
 	released             chan struct{}             // has room for one signal
+	refusal              atomic.Pointer[error]     // why the server last had no room; nil after a success
 	silentAt             atomic.Pointer[time.Time] // when a ping in pool last timed out
 }
 

@@ -33,9 +33,12 @@ const (
 func (s *connSource) borrow(ctx context.Context) (conn, error) {
 	c, err := s.borrowLive(ctx, s.pool)
 	if !tooManyConnections(err) {
+		if err == nil {
+			s.refusal.Store(nil)
+		}
 		return c, err
 	}
-	refusal := err
+	s.refusal.Store(new(err))
 	for giveUp := time.Now().Add(maxSlotWait); tooManyConnections(err) && time.Now().Before(giveUp); {
 		if c := s.borrowOutside(ctx); c != nil {
 			return c, nil
@@ -48,9 +51,18 @@ func (s *connSource) borrow(ctx context.Context) (conn, error) {
 		c, err = s.borrowLive(ctx, s.pool)
 	}
 	if err != nil && ctx.Err() != nil {
-		return nil, fmt.Errorf("%w; %s", err, pgsql.Message(refusal))
+		return nil, s.withRefusal(err)
 	}
 	return c, err
+}
+
+// withRefusal adds the server's refusal of a connection, if there is one, to the error of a
+// call that has timed out.
+func (s *connSource) withRefusal(err error) error {
+	if refusal := s.refusal.Load(); refusal != nil {
+		return fmt.Errorf("%w; %s; %s", err, reason(*refusal), connectionLimitHint)
+	}
+	return err
 }
 
 // borrowOutside returns the listener's connection or an idle one for renewals, or nil.

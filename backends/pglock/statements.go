@@ -32,9 +32,8 @@ func (o *Options) statements() statements {
 	call := func(columns, function string, args ...string) string {
 		return "SELECT " + columns + ", " + serverTimeSQL + " FROM " + o.name(function) + "(" + strings.Join(args, ", ") + ") result"
 	}
-	// The warning about an unreplicated commit must arrive, whatever the session's setting.
 	write := func(columns, function string, args ...string) string {
-		return call(columns, function, args...) + " WHERE set_config('client_min_messages', 'warning', true) <> ''"
+		return call(columns, function, args...) + " WHERE " + writeSettingsSQL
 	}
 	// A key's row must outlive its tickets.
 	retention := func(boundParameter int) string {

@@ -3,6 +3,7 @@ package advisory
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
 
 	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
@@ -42,6 +43,27 @@ func (c *Config) nextvalSQL() string { return "nextval(" + pgsql.Literal(c.Name(
 // drawSQL draws count values from the sequence and selects the first and the last.
 func (c *Config) drawSQL(count int) string {
 	return fmt.Sprintf("SELECT min(n), max(n) FROM (SELECT %s AS n FROM generate_series(1, %d)) drawn", c.nextvalSQL(), count)
+}
+
+// observeToken logs a warning if a session's first token is not above those of the one before.
+// The sequence cannot be raised, because roles have only USAGE on it.
+func (s *session) observeToken(token int64) {
+	b := s.b
+	b.mu.Lock()
+	previous, isFirst := b.lastToken, b.tokenFrom != s
+	switch {
+	case s != b.session: // a late response of a lost session
+		isFirst = false
+	case isFirst:
+		b.lastToken, b.tokenFrom = token, s
+	default:
+		b.lastToken = max(previous, token)
+	}
+	b.mu.Unlock()
+	if isFirst && token <= previous {
+		slog.Warn("pglock: the token sequence went backwards, so the database has lost data; fencing tokens may repeat",
+			"token", token, "previous", previous, "fix", "raise token_offset above the previous token")
+	}
 }
 
 // makeDurable returns once all tokens issued after a crash will exceed token. The

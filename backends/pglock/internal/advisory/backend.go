@@ -35,6 +35,8 @@ type Backend struct {
 	lostID     int64      // the previous session, or 0
 	stranded   bool       // the server may still have its keys
 	connectErr error      // of the last attempt
+	lastToken  int64      // the highest of tokenFrom
+	tokenFrom  *session   // the latest session with a grant
 }
 
 // New returns a backend. The first call connects.
