@@ -46,19 +46,18 @@
 //
 // # Fencing token
 //
-// One counter serves all keys, so a free key takes no space. Tokens are reserved
-// in blocks of 2^20 that are synced before use, so they rise even after a power
-// failure. A new file starts at the Unix time in microseconds, so recreating it
-// gives higher tokens unless the clock was set back. Restoring the file from a
-// copy or a snapshot repeats tokens.
+// One counter serves all keys, so a free key takes no space. A token is at least
+// the Unix time in microseconds, so tokens rise after the file is recreated or
+// restored from a copy, unless the clock was set back. Tokens are reserved in blocks
+// that are synced before use, so they rise after a power failure in any case.
 //
 // # Setup
 //
 // The file must be on a local file system on Linux or macOS; FUSE and 9p are
 // refused. It is created with mode 0600, and missing directories with 0700.
-// Symbolic links, hard links, files that others can write, and world-writable
-// directories without the sticky bit are refused. To share the file between users,
-// set Options.Group.
+// Symbolic links, hard links, a file that is mounted without its directory, files
+// that others can write, and world-writable directories without the sticky bit are
+// refused. To share the file between users, set Options.Group.
 //
 // A file in an older format is upgraded when it is opened. Older processes that
 // have it open keep working, but cannot open it again.

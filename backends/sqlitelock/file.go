@@ -12,17 +12,17 @@ import (
 )
 
 // prepare checks or creates the file, and returns its absolute path.
-func prepare(path string, opts *Options) (string, os.FileInfo, error) {
+func prepare(wanted string, opts *Options) (string, os.FileInfo, error) {
 	var group string
 	if opts != nil {
 		group = opts.Group
 	}
-	path, file, err := sqlitefile.Prepare(path, group)
+	path, file, err := sqlitefile.Prepare(wanted, group)
 	if _, ok := errors.AsType[*sqlitefile.RemoteError](err); ok {
 		return "", nil, fmt.Errorf("%w: sqlitelock: %w: leases are timed by the clock of one machine", errors.ErrUnsupported, err)
 	}
 	if err != nil {
-		return "", nil, unusable("%w", err)
+		return "", nil, unusable("%w", sqlitefile.ExplainFull(wanted, err))
 	}
 	return path, file, probe(path, file)
 }

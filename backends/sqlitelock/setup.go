@@ -6,14 +6,6 @@ import (
 	"time"
 )
 
-const (
-	// blockSize is how many tokens are reserved at a time.
-	blockSize   = 1 << 20
-	endOfTokens = 1 << 53
-	// maxFirstToken guards a new file against a wall clock that is far ahead.
-	maxFirstToken = 1 << 52
-)
-
 // setup creates or migrates the tables, and adopts a file from an earlier boot.
 // It does not write to a file that is ready.
 func (b *Backend) setup(ctx context.Context, s *session) error {
@@ -73,12 +65,12 @@ func identify(q *statements, path string) (f fileFormat) {
 func (b *Backend) migrate(q *statements) {
 	format := identify(q, b.path) // another process may have been faster
 	if format.version < 1 {
-		start := time.Now().UnixMicro()
-		if start < 1 || start > maxFirstToken {
+		start := clockToken()
+		if start == 0 {
 			q.fail(unusable("%s: cannot create the file while the wall clock says %v", b.path, time.Now()))
 		}
 		q.exec(version1SQL)
-		q.exec("INSERT INTO meta (id, boot, counter, ceiling) VALUES (1, CAST(? AS TEXT), ?, ?)", b.clock.boot, start, start+blockSize)
+		q.exec("INSERT INTO meta (id, boot, counter, ceiling) VALUES (1, CAST(? AS TEXT), ?, ?)", b.clock.boot, start, start+reservedTime.Microseconds())
 	}
 	if format.version < 2 {
 		q.exec(version2SQL)
@@ -101,10 +93,4 @@ func (b *Backend) adoptAfterReboot(q *statements) {
 	q.fail(err)
 	q.exec("UPDATE holds SET expires = ?1 + (expires - renewed), renewed = ?1, since = ?1", now)
 	q.exec("DELETE FROM tickets")
-}
-
-// reserveTokens raises the ceiling durably. A power failure can roll the counter
-// back, but the next boot continues from the ceiling.
-func (b *Backend) reserveTokens(ctx context.Context, s *session) error {
-	return b.runDurably(ctx, s, func(q *statements) { q.exec("UPDATE meta SET ceiling = counter + ?", blockSize) })
 }

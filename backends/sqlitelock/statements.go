@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/sqlitefile"
 )
 
 const (
@@ -42,8 +43,9 @@ func (s *session) run(ctx context.Context, body func(*statements)) error {
 // run repeats body while the file is busy. SQLite's own busy handler would sleep
 // for up to 100ms at a time. These pauses grow slowly enough to compete with a
 // process that writes all the time.
-func (b *Backend) run(ctx context.Context, s *session, body func(*statements)) error {
-	err := s.run(ctx, body)
+func (b *Backend) run(ctx context.Context, s *session, body func(*statements)) (err error) {
+	defer func() { err = sqlitefile.ExplainFull(b.path, err) }()
+	err = s.run(ctx, body)
 	if !busy(err) || s.broken {
 		return err
 	}

@@ -104,16 +104,6 @@ func (t *tx) PartyTickets(party string, below int64) []*lockrules.Record {
 	return slices.Collect(t.records(partyTicketsSQL, party, below, t.now))
 }
 
-func (t *tx) NextToken() int64 {
-	if t.counter++; t.counter > t.ceiling {
-		t.fail(errBlockUsedUp)
-	}
-	return t.counter
-}
-
-// NextTicket uses the token counter, the only one in the file.
-func (t *tx) NextTicket() int64 { return t.NextToken() }
-
 func (t *tx) Insert(r *lockrules.Record) {
 	t.inserted = true
 	args := []any{r.Key, r.Owner, r.ID, r.Mode, r.Limit, r.TTL, r.Since, r.Expires, r.Manager, r.Party}

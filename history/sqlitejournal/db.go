@@ -14,6 +14,7 @@ import (
 
 	"github.com/go-dlm/dlm/history"
 	"github.com/go-dlm/dlm/history/internal/sqljournal"
+	"github.com/go-dlm/dlm/internal/sqlitefile"
 )
 
 // applicationID marks a journal: "dlmh".
@@ -84,7 +85,8 @@ func (d *database) Exec(ctx context.Context, statements []sqljournal.Statement, 
 	if err := d.checkWrite(ctx, adds); err != nil {
 		return err
 	}
-	return d.transact(ctx, func(tx *sql.Tx) error { return execAll(tx, statements) })
+	err := d.transact(ctx, func(tx *sql.Tx) error { return execAll(tx, statements) })
+	return sqlitefile.ExplainFull(d.path, err)
 }
 
 func (d *database) transact(ctx context.Context, f func(*sql.Tx) error) error {

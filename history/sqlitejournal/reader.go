@@ -10,6 +10,7 @@ import (
 
 	"github.com/go-dlm/dlm/history"
 	"github.com/go-dlm/dlm/history/internal/sqljournal"
+	"github.com/go-dlm/dlm/internal/sqlitefile"
 )
 
 var errReadOnly = errors.New("the journal was opened for reading")
@@ -73,7 +74,7 @@ func readFile(ctx context.Context, path, params string, f func(*sqljournal.Journ
 	defer d.Close()
 	j := sqljournal.New(d, dialect, sqljournal.Retention{})
 	if err := d.check(ctx, j); err != nil {
-		return fmt.Errorf("%s: %w", path, err)
+		return fmt.Errorf("%s: %w", path, sqlitefile.ExplainFull(path, err))
 	}
 	return f(j)
 }

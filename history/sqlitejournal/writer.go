@@ -17,7 +17,7 @@ const writerParams = "mode=rw&_txlock=immediate&_pragma=synchronous(NORMAL)&_pra
 func (c *config) openWriter(ctx context.Context) (history.Journal, error) {
 	path, file, err := sqlitefile.Prepare(c.path, c.group)
 	if err != nil {
-		return nil, err
+		return nil, sqlitefile.ExplainFull(c.path, err)
 	}
 	d, err := openDatabase(path, writerParams)
 	if err != nil {
@@ -26,7 +26,7 @@ func (c *config) openWriter(ctx context.Context) (history.Journal, error) {
 	d.path, d.file, d.minFree = path, file, c.minFree
 	j := sqljournal.New(d, dialect, c.retention)
 	if err := d.setUp(ctx, j); err != nil {
-		return nil, errors.Join(err, d.Close())
+		return nil, errors.Join(sqlitefile.ExplainFull(path, err), d.Close())
 	}
 	return j, nil
 }

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 )
@@ -50,6 +51,9 @@ func Prepare(path string, groupName string) (string, os.FileInfo, error) {
 	if dir, err = filepath.EvalSymlinks(dir); err != nil {
 		return "", nil, fmt.Errorf("cannot find the directory of %s: %w", path, err)
 	}
+	if err := checkParentSteps(path, dir); err != nil {
+		return "", nil, err
+	}
 	if err := checkFolder(dir); err != nil {
 		return "", nil, err
 	}
@@ -68,6 +72,22 @@ func Prepare(path string, groupName string) (string, os.FileInfo, error) {
 		return "", nil, err
 	}
 	return full, file, nil
+}
+
+// checkParentSteps refuses a path in which ".." follows a symbolic link, also one in the
+// working directory. filepath.Abs has removed the ".." to give dir. The system would follow
+// the link first, so a process that names the same file by another path would use another.
+func checkParentSteps(path, dir string) error {
+	written, _ := filepath.Split(path)
+	if !slices.Contains(strings.Split(filepath.ToSlash(written), "/"), "..") {
+		return nil
+	}
+	bySystem, systemErr := os.Stat(written)
+	byName, nameErr := os.Stat(dir)
+	if systemErr == nil && nameErr == nil && !os.SameFile(bySystem, byName) {
+		return fmt.Errorf(`%s is ambiguous, because ".." follows a symbolic link; write the path without ".."`, path)
+	}
+	return nil
 }
 
 // create makes an empty file with the given mode, unless there is one.
@@ -134,6 +154,9 @@ func checkFile(path string, file os.FileInfo, group fileGroup) error {
 		return fmt.Errorf("%s is not a plain file", path)
 	case links(file) > 1:
 		return fmt.Errorf("%s has %d names, and SQLite's log would depend on which is used", path, links(file))
+	case isMountPoint(path):
+		return fmt.Errorf("%s is mounted without its directory, so processes outside the mount would use another log "+
+			"and not see these writes; mount the directory", path)
 	}
 	if err := group.checkMode(path, file); err != nil {
 		return err

@@ -14,3 +14,6 @@ func remote(dir string) (string, error) {
 	}
 	return unix.ByteSliceToString(st.Fstypename[:]), nil
 }
+
+// isMountPoint is false, because macOS mounts only directories.
+func isMountPoint(string) bool { return false }

@@ -38,3 +38,11 @@ func remote(dir string) (string, error) {
 	}
 	return RemoteTypes[uint32(st.Type)], nil
 }
+
+// isMountPoint reports whether a file is mounted by itself, as with docker run -v FILE:FILE.
+// Kernels before 5.8 do not say.
+func isMountPoint(path string) bool {
+	var st unix.Statx_t
+	err := unix.Statx(unix.AT_FDCWD, path, unix.AT_SYMLINK_NOFOLLOW, 0, &st)
+	return err == nil && st.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
+}

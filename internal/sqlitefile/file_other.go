@@ -15,3 +15,5 @@ func remote(string) (string, error) { return "", nil }
 func groupID(os.FileInfo) int { return -1 }
 
 func ownedByUser(os.FileInfo) bool { return true }
+
+func isMountPoint(string) bool { return false }
