@@ -6,17 +6,16 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"regexp"
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/internal/backend/connerr"
 	"github.com/go-dlm/dlm/internal/certs"
 )
 
@@ -43,23 +42,34 @@ func isTimeout(err error) bool {
 }
 
 // explain names the cause of a failure; err is nil if no request has finished.
-// Most clients retry internally and report only a timeout, so explain connects
-// to the store's addresses once more to see which step fails.
+//
+// Most clients retry internally and report only a timeout, so explain connects to the
+// store's addresses once more to see which step fails. Only the backend can tell why a
+// server that is reachable does not serve, so its message is kept for such a server.
 func explain(ctx context.Context, store *dlmurl.Store, err error) string {
 	if errors.Is(err, dlm.ErrInvalid) || isBusy(err) {
 		return plainError(err) // the server responded
 	}
-	causes := probeAll(ctx, store)
-	switch {
-	case len(causes) > 0 && len(causes) == len(store.Addrs):
-	case store.TLS == nil && (errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)):
+	causes, unfinished := probeAll(ctx, store), err == nil
+	unreachable := len(causes) > 0 && len(causes) == len(store.Addrs)
+	if unfinished && len(store.Addrs) > 0 {
+		err = askBackend(ctx, store)
+	}
+	const silence = "the server accepts connections but does not respond"
+	switch closed := connerr.ClosedByPeer(err); {
+	case closed && store.TLS == nil && !unreachable:
 		causes = append(causes, "the server closed the connection ("+plainError(err)+"); check whether it requires TLS")
+	case closed, isStoreFault(err): // a server at its connection limit can fail the probe too
+		causes = append(causes, plainError(err))
+	case unreachable:
+	case unfinished && errors.Is(err, context.DeadlineExceeded):
+		causes = append(causes, silence+" ("+plainError(err)+")")
 	case err != nil:
 		causes = append(causes, plainError(err))
 	case store.File != "":
 		causes = append(causes, "the file is busy")
 	default:
-		causes = append(causes, "the server accepts connections but does not respond")
+		causes = append(causes, silence)
 	}
 	return strings.Join(causes, "; ")
 }

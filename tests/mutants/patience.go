@@ -110,7 +110,7 @@ var patienceMutants = []mutant{
 	{
 		name: "zookeeper/slow-handshake-never-completes",
 		file: "backends/zklock/session_dial.go",
-		old:  "s.dialTimeouts >= len(s.b.servers)",
+		old:  "s.dialTimeouts >= shortAttempts",
 		new:  "false",
 		pkg:  "./backends/zklock",
 		test: "^TestSlowHandshakeCompletes$",
