@@ -23,12 +23,16 @@ const (
 	heldLock call = "HeldLock"
 	waiter   call = "Waiter"
 	election call = "Election"
+	contend  call = "Contend"
 )
 
-var cells = []struct {
+// column is a call, and the function that runs its cells.
+type column struct {
 	call call
 	run  func(*cell)
-}{
+}
+
+var cells = []column{
 	{setUp, func(c *cell) { c.acquisition(true, (*dlm.Manager).TryLock) }},
 	{tryLock, func(c *cell) { c.acquisition(c.state.firstContact, (*dlm.Manager).TryLock) }},
 	{acquire, func(c *cell) { c.acquisition(c.state.firstContact, (*dlm.Manager).AcquireLock) }},
@@ -189,6 +193,32 @@ func (c *cell) heldLock() {
 		return nil
 	})
 	c.worksAgain(m)
+}
+
+// contend asserts that a manager and the witness exclude each other in the state.
+func (c *cell) contend() {
+	m, theirs := c.connect(fewRetries), c.lock(c.witnessManager, longTTL)
+	c.awaitBegin()
+	second, err := m.TryLock(c.ctx, theirs.Key, c.ttl())
+	switch {
+	case err == nil:
+		c.t.Errorf("%s has the holders %d and %d", theirs.Key, theirs.Token, second.Token)
+		c.release(second)
+	case !errors.Is(err, dlm.ErrHeld):
+		c.namesCause(err)
+	}
+	ours, err := m.TryLock(c.ctx, c.newKey(), c.ttl())
+	c.awaitEnd()
+	if err == nil {
+		c.excludes(ours, c.witnessManager)
+		c.release(ours)
+	} else {
+		c.namesCause(err)
+	}
+	c.release(theirs)
+	next := c.take(m, theirs.Key, c.ttl())
+	c.notBefore(theirs, next.Token)
+	c.release(next)
 }
 
 // notBefore asserts that a successor does not hold a key beside the witness.

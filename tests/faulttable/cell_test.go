@@ -179,7 +179,7 @@ func (c *cell) release(l *dlm.Lock) {
 
 func (c *cell) mayLose(err error) {
 	c.t.Helper()
-	if c.losesLocks == "" && !c.state.final {
+	if c.losesLocks == "" && !c.state.final && c.state != restored {
 		c.t.Errorf("a lock was lost: %v", err)
 	}
 }

@@ -13,6 +13,10 @@
 // states_test.go. To add a call, add it to calls_test.go. A row or cell that does
 // not apply gives the reason. faults_test.go has the faults that stores share.
 //
+// Where the application changes its sessions or a limit is full, a further cell asserts that
+// two managers still exclude each other. A store that is restored from a backup has cells of
+// its own, in calls_restored_test.go.
+//
 // In the slow rows the store still works, so nothing may fail. They use the default
 // timeouts and a TTL of 30s. A holder keeps its lock, a waiter gets a released lock, and
 // a free key is granted. slow_states_test.go has their states, and slow_stores_test.go

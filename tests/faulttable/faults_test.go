@@ -2,10 +2,12 @@ package faulttable
 
 import (
 	"context"
+	"database/sql"
 	"fmt"
 	"maps"
 	"net/http"
 	"net/http/httptest"
+	"sync"
 	"testing"
 
 	"github.com/go-dlm/dlm"
@@ -51,4 +53,84 @@ func startErrorServerWith(t *testing.T, status int, header http.Header) (addr st
 	s.Start()
 	t.Cleanup(s.Close)
 	return s.Listener.Addr().String()
+}
+
+// sharedPools are the application's pools in a row whose state changes their sessions.
+type sharedPools struct {
+	t *testing.T
+
+	mu       sync.Mutex
+	changed  bool
+	switches []func(changed bool) error
+}
+
+// add registers a pool with the function that changes or resets all its sessions. A pool that
+// is opened in the state is changed at once, before a backend sees it.
+func (p *sharedPools) add(set func(changed bool) error) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.switches = append(p.switches, set)
+	if p.changed {
+		return set(true)
+	}
+	return nil
+}
+
+// set returns the function that begins or ends the state.
+func (p *sharedPools) set(changed bool) func() {
+	return func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.changed = changed
+		for _, set := range p.switches {
+			if err := set(changed); err != nil {
+				p.t.Fatalf("changing the sessions: %v", err)
+			}
+		}
+	}
+}
+
+// sharedPoolSize is the size of each of the sharedPools.
+const sharedPoolSize = 3
+
+// addDB registers a pool of database/sql, with the statements that change and reset a session.
+func (p *sharedPools) addDB(db *sql.DB, change, reset string) error {
+	p.t.Cleanup(func() { _ = db.Close() })
+	db.SetMaxOpenConns(sharedPoolSize)
+	db.SetMaxIdleConns(sharedPoolSize)
+	return p.add(func(changed bool) error {
+		for range sharedPoolSize {
+			conn, err := db.Conn(p.t.Context())
+			if err != nil {
+				return err
+			}
+			defer conn.Close() // not before all are taken
+			if _, err := conn.ExecContext(p.t.Context(), pick(changed, change, reset)); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+func pick[T any](first bool, a, b T) T {
+	if first {
+		return a
+	}
+	return b
+}
+
+// restoring completes a fault whose state begins with a backup, and ends by restoring it.
+func restoring(f *fault, backUp func() (restore func())) *fault {
+	var restore func()
+	f.begin, f.end = func() { restore = backUp() }, func() { restore() }
+	return f
+}
+
+// crowding completes a fault that fills a server's limit for the proxy's address.
+func crowding(t *testing.T, f *fault, p *servers.Proxy, limit int) *fault {
+	var leave func()
+	f.begin, f.end = func() { leave = p.Crowd(t, limit) }, func() { leave() }
+	f.outcomes = refusesNewClients()
+	return f
 }

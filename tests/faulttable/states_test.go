@@ -2,6 +2,7 @@ package faulttable
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"time"
 
@@ -27,6 +28,19 @@ type state struct {
 	firstContact bool
 	// costly means that all clients need much CPU time at once, as for TLS handshakes.
 	costly bool
+	// contends adds the cell in which two managers ask for the same keys.
+	contends bool
+}
+
+// columns returns the cells of a row in this state.
+func (s *state) columns() []column {
+	switch {
+	case s == restored:
+		return restoredCells
+	case s.contends:
+		return append(slices.Clip(cells), column{contend, (*cell).contend})
+	}
+	return cells
 }
 
 const timeoutCause = `deadline exceeded|no response|timeout|timed out`
@@ -54,9 +68,16 @@ var (
 		name: "files-replaced", outcome: mayFail, lasts: true, costly: true,
 		cause: `reset by peer|broken pipe|EOF|connection (was |is )?(closed|lost)|closed (network )?connection|terminating connection`,
 	}
+	// The application changes the state of the sessions in the pool that it shares with the backend.
+	sessionChanged = &state{name: "session-changed", outcome: succeeds, cause: `^$`, contends: true}
+	// A limit on connections or locks is reached. Those that exist stay.
+	limitReached = &state{name: "limit-reached", outcome: mayFail, firstContact: true, contends: true}
+	// The store is restored from a backup, while its clients keep running.
+	restored = &state{name: "restored", ttl: shortTTL}
 
 	states = []*state{
 		frozen, deadConnections, clientClosed, credentialsRefused, authenticationRequired, proxyErrors, nonPrimary, full, filesReplaced,
+		sessionChanged, limitReached, restored,
 	}
 )
 
@@ -94,6 +115,13 @@ type fault struct {
 	// losesLocks, if not empty, is why no lock can survive the state on this store.
 	// The loss must then be signalled.
 	losesLocks string
+	// tokensRepeat, if not empty, is why tokens can repeat after a restore. The store's page
+	// must say so. warning is a part of what a running process must then log, if it can notice.
+	tokensRepeat, warning string
+	// hasSessions means that a lock that a restore brings back lasts as long as its process's session.
+	hasSessions bool
+	// pausesAfterRestore means that the store waits for the locks that it may have forgotten.
+	pausesAfterRestore bool
 	// leftovers, if not nil, describes what is left in the store, and invisible to
 	// List, after all managers have closed.
 	leftovers func() []string
@@ -124,3 +152,6 @@ func all(o outcome, calls ...call) map[call]outcome {
 	}
 	return outcomes
 }
+
+// refusesNewClients returns the outcomes at a connection limit.
+func refusesNewClients() map[call]outcome { return all(fails, setUp, tryLock, acquire, get, list) }

@@ -60,6 +60,21 @@ func init() {
 			return f
 		}},
 		row{state: filesReplaced, start: consulFilesReplaced},
+		row{state: sessionChanged, notApplicable: "a request does not depend on earlier ones on its connection"},
+		row{state: limitReached, start: func(t *testing.T) *fault {
+			s, f := startConsul(t, &servers.ConsulConfig{HCL: "limits{http_max_conns_per_client=200}"})
+			p := servers.StartProxy(t, s.Addr())
+			f.open, f.cause = openURL("consul://"+p.Addr()), "http_max_conns_per_client"
+			return crowding(t, f, p, 200)
+		}},
+		row{state: restored, start: func(t *testing.T) *fault {
+			s, f := startConsul(t, nil)
+			f.hasSessions = true
+			return restoring(f, func() func() {
+				snapshot := s.Ask(http.MethodGet, "/v1/snapshot", "")
+				return func() { s.Ask(http.MethodPut, "/v1/snapshot", snapshot) }
+			})
+		}},
 	)
 }
 

@@ -3,6 +3,7 @@ package faulttable
 import (
 	"context"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -45,6 +46,13 @@ func init() {
 			return forwardingFollower(&fault{witness: openURL("dlm://" + nodes[leader].Addr())}, "dlm://"+nodes[(leader+1)%3].Addr())
 		}},
 		row{state: full, start: daemonDiskFull},
+		row{state: sessionChanged, notApplicable: "the backend opens its own connections, and takes no client"},
+		row{state: limitReached, start: daemonQuotaReached},
+		row{state: restored, start: func(t *testing.T) *fault {
+			node, f := startDaemon(t)
+			f.tokensRepeat = "the data directory is copied back, instead of using dlm cluster restore"
+			return restoring(f, node.Snapshot)
+		}},
 		row{state: filesReplaced, start: func(t *testing.T) *fault {
 			d, f := startDaemonWithClients(t)
 			front, file := servers.StartTLSFront(t, d.node.Addr(), "h2"), filepath.Join(t.TempDir(), "token")
@@ -74,6 +82,8 @@ type daemonClients struct {
 	file string
 	// reloads is the number of reloads so far. Each adds a client, to show that it is done.
 	reloads int
+	// appSettings are further lines of the client "app".
+	appSettings string
 }
 
 func startDaemonWithClients(t *testing.T) (*daemonClients, *fault) {
@@ -89,7 +99,7 @@ func (d *daemonClients) marker() string { return fmt.Sprint("reload", d.reloads)
 func (d *daemonClients) write(appTokens ...string) {
 	var text strings.Builder
 	for name, tokens := range map[string][]string{"witness": {"witness"}, d.marker(): {d.marker()}, "app": appTokens} {
-		fmt.Fprintf(&text, "%s:\n  token-sha256:\n", name)
+		fmt.Fprintf(&text, "%s:\n%s  token-sha256:\n", name, pick(name == "app", d.appSettings, ""))
 		for _, token := range tokens {
 			fmt.Fprintf(&text, "    - %q\n", access.HashToken(token))
 		}
@@ -156,5 +166,21 @@ func daemonDiskFull(t *testing.T) *fault {
 			}
 		})
 	}
+	return f
+}
+
+// daemonQuotaReached lowers the client's quota below what its managers hold.
+func daemonQuotaReached(t *testing.T) *fault {
+	d, f := startDaemonWithClients(t)
+	f.open, f.cause = openURL("dlm://:first@"+d.node.Addr()), "max-locks"
+	setQuota := func(line string) func() {
+		return func() {
+			d.appSettings = line
+			d.setToken("first")
+		}
+	}
+	f.begin, f.end = setQuota("  max-locks: 1\n"), setQuota("")
+	f.outcomes = all(succeeds, extend, release, get, list, closing, heldLock, waiter)
+	maps.Copy(f.outcomes, all(fails, setUp, tryLock, acquire))
 	return f
 }

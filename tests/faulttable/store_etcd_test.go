@@ -35,6 +35,9 @@ func init() {
 		row{state: full, start: etcdFull(false)},
 		row{state: full, variant: "3.4", start: etcdFull(true)},
 		row{state: filesReplaced, start: etcdFilesReplaced},
+		row{state: sessionChanged, notApplicable: "a request does not depend on earlier ones on its connection"},
+		row{state: limitReached, notApplicable: "etcd has no connection limit; the state full reaches its quota"},
+		row{state: restored, start: etcdRestored},
 	)
 }
 
@@ -209,5 +212,20 @@ func etcdFilesReplaced(t *testing.T) *fault {
 			s.must(s.admin.UserChangePassword(t.Context(), "app", "new"))
 			front.Rotate()
 		},
+	})
+}
+
+func etcdRestored(t *testing.T) *fault {
+	s := startEtcd(t, &servers.EtcdConfig{Sync: true}) // or the copy would lack the latest writes
+	f := s.fault(&fault{
+		open: openURL("etcd://" + s.Addr()), hasSessions: true,
+		tokensRepeat: "the token is the revision, and the restore does not bump it", warning: "the cluster's revision went backwards",
+	})
+	return restoring(f, func() func() {
+		restore := s.Snapshot()
+		for range 200 { // so that the revision cannot catch up before a client has seen it
+			s.must(s.admin.Put(t.Context(), "other", ""))
+		}
+		return restore
 	})
 }

@@ -2,6 +2,7 @@ package faulttable
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
 	"log"
@@ -63,6 +64,9 @@ func init() {
 		row{state: nonPrimary, notApplicable: "API servers are equal, and each uses etcd's leader"},
 		row{state: full, start: kubeQuotaReached},
 		row{state: filesReplaced, start: kubeFilesReplaced},
+		row{state: sessionChanged, notApplicable: "each request names its namespace"},
+		row{state: limitReached, notApplicable: "the API server has no connection limit; the state full reaches a quota"},
+		row{state: restored, start: kubeRestored},
 	)
 }
 
@@ -180,4 +184,31 @@ func kubeFilesReplaced(t *testing.T) *fault {
 		s.user.Deny()
 	}
 	return f
+}
+
+// kubeRestored replaces the namespace's Leases by copies, as a backup tool does. The clients
+// are cut off meanwhile.
+func kubeRestored(t *testing.T) *fault {
+	s, f := startKube(t)
+	p := servers.StartProxy(t, s.Addr())
+	f.open = openURL(s.user.StoreURL(p.Addr()))
+	f.witness = f.open
+	return restoring(f, func() func() {
+		var list struct{ Items []map[string]map[string]any }
+		if err := json.Unmarshal([]byte(s.Admin(http.MethodGet, s.Leases(), "")), &list); err != nil {
+			t.Fatal(err)
+		}
+		return func() {
+			p.Blackhole()
+			defer p.Resume()
+			s.Admin(http.MethodDelete, s.Leases(), "")
+			for _, lease := range list.Items {
+				for _, assigned := range []string{"resourceVersion", "uid", "creationTimestamp", "managedFields"} {
+					delete(lease["metadata"], assigned)
+				}
+				body, _ := json.Marshal(lease) // it came from JSON
+				s.Admin(http.MethodPost, s.Leases(), string(body))
+			}
+		}
+	})
 }

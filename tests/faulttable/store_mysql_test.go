@@ -42,6 +42,10 @@ func init() {
 			row{state: nonPrimary, start: p.with(mysqlStore.readOnly)},
 			row{state: full, start: p.with(mysqlStore.tableFull)},
 			row{state: filesReplaced, start: p.with(mysqlStore.filesReplaced)},
+			row{state: sessionChanged, variant: "database", start: p.with(mysqlStore.otherDatabase)},
+			row{state: sessionChanged, variant: "settings", start: p.with(mysqlStore.otherSettings)},
+			row{state: limitReached, start: p.with(mysqlStore.connectionLimit)},
+			row{state: restored, start: p.with(mysqlStore.restored)},
 		)
 	}
 }
@@ -200,4 +204,53 @@ func (s mysqlStore) filesReplaced() *fault {
 	}
 	set("secret")
 	return &fault{open: s.open("&password_file=" + path), begin: func() { set("other") }}
+}
+
+// onSharedPools is a fault whose managers use the application's pools.
+func (s mysqlStore) onSharedPools(change, reset string) *fault {
+	pools := &sharedPools{t: s.T}
+	open := func(_ context.Context, cfg *dlm.LockConfig) (*dlm.Manager, error) {
+		db, err := servers.OpenMySQL(s.name + "@tcp(" + s.proxy.Addr() + ")/test")
+		if err != nil {
+			return nil, err
+		}
+		if err := pools.addDB(db, change, reset); err != nil {
+			return nil, err
+		}
+		return mysqllock.NewLockManager(db, cfg, &mysqllock.Options{Table: s.name})
+	}
+	return &fault{open: open, begin: pools.set(true), end: pools.set(false)}
+}
+
+// otherDatabase has the lock table too.
+func (s mysqlStore) otherDatabase() *fault {
+	s.do("CREATE DATABASE %s; CREATE TABLE %[1]s.%[1]s LIKE test.%[1]s; GRANT ALL ON %[1]s.* TO %[1]s", s.name)
+	return s.onSharedPools("USE "+s.name, "USE test")
+}
+
+func (s mysqlStore) otherSettings() *fault {
+	return s.onSharedPools(
+		"SET time_zone = '+09:00', sql_mode = 'ANSI_QUOTES,NO_BACKSLASH_ESCAPES', character_set_client = latin1",
+		"SET time_zone = DEFAULT, sql_mode = DEFAULT, character_set_client = utf8mb4")
+}
+
+func (s mysqlStore) connectionLimit() *fault {
+	limit := func(n int) func() {
+		return func() { s.do("ALTER USER %s WITH MAX_USER_CONNECTIONS %d", s.name, n) }
+	}
+	limit(1000)() // the server counts only the connections of users with a limit
+	other, err := servers.OpenMySQL(s.name + "@tcp(" + s.server.Addr() + ")/test")
+	s.Must(err)
+	s.Cleanup(func() { _ = other.Close() })
+	s.Must(other.PingContext(s.Ctx()))
+	return &fault{begin: limit(1), end: limit(1000), cause: "max_user_connections", outcomes: refusesNewClients()}
+}
+
+// restored replaces the table by a copy, as loading a dump does.
+func (s mysqlStore) restored() *fault {
+	f := &fault{notApplicable: map[call]string{"IdleProcess": "its tokens can repeat until the backup is a minute old; see docs/stores/mysql.md"}}
+	return restoring(f, func() func() {
+		s.do("CREATE TABLE %s_copy LIKE %[1]s; INSERT INTO %[1]s_copy SELECT * FROM %[1]s", s.name)
+		return func() { s.do("RENAME TABLE %s TO %[1]s_lost, %[1]s_copy TO %[1]s", s.name) }
+	})
 }

@@ -49,6 +49,8 @@ func init() {
 			row{state: nonPrimary, start: c.standby},
 			row{state: full, start: c.lockTableFull},
 			files,
+			row{state: limitReached, start: c.connectionLimit},
+			row{state: restored, start: c.restored},
 		)
 	}
 }
@@ -312,4 +314,26 @@ func (c postgresClient) filesReplaced(t *testing.T) *fault {
 		s.must(os.WriteFile(path, []byte("other"), 0o600))
 		s.reconnectAfter("alter role app password 'other'")()
 	}})
+}
+
+func (c postgresClient) connectionLimit(t *testing.T) *fault {
+	s := c.start(t)
+	return s.fault("", &fault{
+		begin: func() { s.do("alter role app connection limit 0") }, end: func() { s.do("alter role app connection limit -1") },
+		cause: "too many connections.*raise the connection limit", outcomes: refusesNewClients(),
+	})
+}
+
+func (c postgresClient) restored(t *testing.T) *fault {
+	s := c.start(t)
+	f := s.fault("", &fault{})
+	if c == postgresAdvisory {
+		f.losesLocks = "an advisory lock ends with its connection"
+		f.tokensRepeat, f.warning = "the token comes from a sequence", "the token sequence went backwards"
+	}
+	return restoring(f, func() func() {
+		restore := s.Snapshot()
+		s.do("select setval('dlm.adv_numbers', 1000000000)") // more than the sessions after the restore will skip
+		return restore
+	})
 }

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 
@@ -32,8 +33,10 @@ func init() {
 			}}
 		}
 		replicaRow := on(nonPrimary, "", (*redisStore).nonPrimary)
+		selectRow := on(sessionChanged, "", (*redisStore).otherDatabase)
 		if topology == "cluster" {
 			replicaRow.start = startDemotedClusterSeed
+			selectRow = row{state: sessionChanged, notApplicable: "a cluster has only one database"}
 		}
 		register(strings.TrimSuffix("redis-"+topology, "-single"),
 			on(frozen, "", (*redisStore).frozen),
@@ -47,6 +50,9 @@ func init() {
 			on(full, "memory", (*redisStore).memoryFull),
 			on(full, "disk", (*redisStore).diskFull),
 			on(filesReplaced, "", (*redisStore).filesReplaced),
+			selectRow,
+			on(limitReached, "", (*redisStore).connectionLimit),
+			on(restored, "", (*redisStore).restored),
 		)
 	}
 }
@@ -56,6 +62,11 @@ type redisStore struct {
 	*servers.RedisDeployment
 	t                      *testing.T
 	topology, passwordFile string
+
+	// prepare, if not nil, is called for each client under test before a backend gets it.
+	prepare func(redis.UniversalClient) error
+	// maxTTL is that of a quorum on the application's clients, or 0 for the default.
+	maxTTL time.Duration
 
 	mu      sync.Mutex
 	clients []redis.UniversalClient // those under test
@@ -67,10 +78,14 @@ func startRedisStore(t *testing.T, topology string) *redisStore {
 		t:               t, topology: topology, passwordFile: filepath.Join(t.TempDir(), "password"),
 	}
 	r.writePassword(servers.RedisPassword)
+	r.addWitness()
+	return r
+}
+
+func (r *redisStore) addWitness() {
 	for _, s := range r.Servers {
 		s.MustDo("ACL", "SETUSER", "witness", "on", ">witness", "allkeys", "allchannels", "allcommands")
 	}
-	return r
 }
 
 func (r *redisStore) writePassword(password string) {
@@ -100,6 +115,11 @@ func (r *redisStore) openClients(dial func(context.Context, string, string) (net
 		connect := func() redis.UniversalClient {
 			c := redis.NewUniversalClient(&o)
 			r.t.Cleanup(func() { c.Close() })
+			if dial == nil && r.prepare != nil {
+				if err := r.prepare(c); err != nil {
+					r.t.Error(err)
+				}
+			}
 			if dial == nil {
 				r.mu.Lock()
 				defer r.mu.Unlock()
@@ -114,7 +134,7 @@ func (r *redisStore) openClients(dial func(context.Context, string, string) (net
 		for o.Addrs = range slices.Chunk(r.Addrs, 1) {
 			clients = append(clients, connect())
 		}
-		return redislock.NewQuorumLockManager(clients, cfg, nil)
+		return redislock.NewQuorumLockManager(clients, cfg, &redislock.QuorumOptions{MaxTTL: r.maxTTL})
 	}
 }
 
@@ -261,4 +281,50 @@ func (r *redisStore) filesReplaced(f *fault) {
 		r.writePassword("second")
 		r.SetPassword("second")
 	}
+}
+
+// otherDatabase sends SELECT on a connection of each of a client's pools.
+func (r *redisStore) otherDatabase(f *fault) {
+	pools, ctx := &sharedPools{t: r.t}, r.t.Context()
+	r.prepare = func(c redis.UniversalClient) error {
+		return pools.add(func(changed bool) error {
+			db := pick(changed, 3, 0)
+			_, err := c.Pipelined(ctx, func(pipe redis.Pipeliner) error { return pipe.Select(ctx, db).Err() })
+			return errors.Join(err, c.Do(ctx, "select", db).Err())
+		})
+	}
+	f.open, f.begin, f.end = r.openClients(nil), pools.set(true), pools.set(false)
+	// A request that overlaps the first SELECT is repeated.
+	f.cause, f.outcomes = "the application sent SELECT", all(mayFail, heldLock, waiter, election)
+}
+
+func (r *redisStore) connectionLimit(f *fault) {
+	var admins []*redis.Conn
+	for _, s := range r.Primaries {
+		client := redis.NewClient(&redis.Options{Addr: s.Addr(), Username: "witness", Password: "witness"})
+		r.t.Cleanup(func() { client.Close() })
+		admins = append(admins, client.Conn())
+	}
+	limit := func(clients string) func() {
+		return func() {
+			for _, admin := range admins {
+				if err := admin.ConfigSet(r.t.Context(), "maxclients", clients).Err(); err != nil {
+					r.t.Fatal(err)
+				}
+			}
+		}
+	}
+	f.cause, f.begin, f.end, f.outcomes = "maxclients", limit("1"), limit("1000"), refusesNewClients()
+}
+
+func (r *redisStore) restored(f *fault) {
+	r.maxTTL = restored.ttl // the length of the quorum's quarantine
+	f.open, f.pausesAfterRestore = r.openClients(nil), r.topology == "quorum"
+	restoring(f, func() func() {
+		restore := r.Snapshot(r.t)
+		return func() {
+			restore()
+			r.addWitness()
+		}
+	})
 }

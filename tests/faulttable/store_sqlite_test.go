@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"testing"
 
+	"modernc.org/sqlite"
+
 	_ "github.com/go-dlm/dlm/backends/sqlitelock"
 	"github.com/go-dlm/dlm/tests/servers"
 )
@@ -36,6 +38,9 @@ func init() {
 		row{state: nonPrimary, notApplicable: "a file has no replicas"},
 		row{state: full, start: sqliteDiskFull},
 		row{state: filesReplaced, notApplicable: "the URL names no secret or certificate files"},
+		row{state: sessionChanged, notApplicable: "the backend opens the file itself, and takes no client"},
+		row{state: limitReached, notApplicable: "a file has no limit but its disk; see the state full"},
+		row{state: restored, start: sqliteRestored},
 	)
 }
 
@@ -107,4 +112,39 @@ func sqliteDiskFull(t *testing.T) *fault {
 		}
 	}
 	return f
+}
+
+// sqliteRestored does what .backup and .restore do in the sqlite3 shell.
+func sqliteRestored(t *testing.T) *fault {
+	type copier interface {
+		NewBackup(string) (*sqlite.Backup, error)
+		NewRestore(string) (*sqlite.Backup, error)
+	}
+	path := filepath.Join(t.TempDir(), "locks.db")
+	copyPages := func(start func(copier, string) (*sqlite.Backup, error)) {
+		db, err := sql.Open("sqlite", "file:"+path+"?_busy_timeout=60000")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer db.Close()
+		until(t, "copying the database", func(ctx context.Context) error {
+			conn, err := db.Conn(ctx)
+			if err != nil {
+				return err
+			}
+			defer conn.Close()
+			return conn.Raw(func(raw any) error {
+				copying, err := start(raw.(copier), path+".backup")
+				if err != nil {
+					return err
+				}
+				_, err = copying.Step(-1)
+				return errors.Join(err, copying.Finish())
+			})
+		})
+	}
+	return restoring(sqliteFault(path, ""), func() func() {
+		copyPages(copier.NewBackup)
+		return func() { copyPages(copier.NewRestore) }
+	})
 }

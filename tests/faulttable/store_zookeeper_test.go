@@ -31,11 +31,16 @@ func init() {
 		row{state: nonPrimary, start: zkFollower},
 		row{state: full, start: zkQuotaReached},
 		row{state: filesReplaced, start: zkFilesReplaced},
+		row{state: sessionChanged, notApplicable: "the backend opens its own connections, and accepts none from the application"},
+		row{state: limitReached, start: zkConnectionLimit},
+		row{state: restored, start: zkRestored},
 	)
 }
 
 const (
 	zkRoot = "/dlm"
+	// zkKeepIdleConnections keeps a connection without a session open for longer than a state.
+	zkKeepIdleConnections = "-Dzookeeper.nio.sessionlessCnxnTimeout=120000"
 	// zkSession outlasts a state, in which calls wait for a connection, and ends within patience.
 	zkSession = "?session_timeout=40s"
 )
@@ -52,10 +57,10 @@ type zkSilence struct{}
 
 func (zkSilence) Printf(string, ...any) {}
 
-func startZK(t *testing.T, nodes int) *zkStore {
+func startZK(t *testing.T, nodes int, settings ...string) *zkStore {
 	super := "-Dzookeeper.DigestAuthenticationProvider.superDigest=" + zk.DigestACL(0, "super", "secret")[0].ID
 	s := &zkStore{t: t, nodes: servers.StartZooKeeper(t, &servers.ZooKeeperConfig{
-		Nodes: nodes, JavaArgs: []string{super}, Settings: []string{"enforceQuota=true", "syncLimit=100"},
+		Nodes: nodes, JavaArgs: []string{super, zkKeepIdleConnections}, Settings: append(settings, "enforceQuota=true", "syncLimit=100"),
 	})}
 	s.ZooKeeper = s.nodes[0]
 	s.connect()
@@ -238,5 +243,21 @@ func zkFilesReplaced(t *testing.T) *fault {
 			s.admitOnly("new", zkRoot)
 			front.Rotate()
 		},
+	})
+}
+
+func zkConnectionLimit(t *testing.T) *fault {
+	s := startZK(t, 1, "maxClientCnxns=60")
+	p := servers.StartProxy(t, s.Addr())
+	return crowding(t, s.fault(&fault{open: openURL("zk://" + p.Addr() + zkSession), cause: "maxClientCnxns"}), p, 60)
+}
+
+// zkRestored has a short session, because a client that has seen a later transaction must wait for its end.
+func zkRestored(t *testing.T) *fault {
+	s := startZK(t, 1)
+	open := openURL("zk://" + s.Addr() + "?session_timeout=10s")
+	return restoring(&fault{open: open, witness: open, hasSessions: true, tokensRepeat: "the token is the transaction ID"}, func() func() {
+		s.admin.Close()
+		return s.Snapshot()
 	})
 }

@@ -3,6 +3,7 @@ package faulttable
 import (
 	"cmp"
 	"context"
+	"log"
 	"maps"
 	"path"
 	"regexp"
@@ -18,7 +19,8 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	logging.Disable() // go-redis logs every failed dial
+	logging.Disable()        // go-redis logs every failed dial
+	log.SetOutput(&warnings) // package slog writes through it
 	drivertest.Main(m)
 }
 
@@ -57,7 +59,7 @@ func TestFaultTable(t *testing.T) {
 			}
 			t.Run(path.Join(store, name), func(t *testing.T) {
 				if r.start == nil {
-					cellsNotApplicable.Add(int64(len(cells)))
+					cellsNotApplicable.Add(int64(len(r.state.columns())))
 					t.Logf("does not apply: %s", r.notApplicable)
 					return
 				}
@@ -105,7 +107,7 @@ func runRow(t *testing.T, r row) {
 	s := &scenario{fault: r.start(t), state: r.state}
 	s.began.open, s.ended.open = make(chan struct{}), make(chan struct{})
 	cause := cmp.Or(s.cause, s.state.cause)
-	if cause == "" || (s.end == nil) != (s.state.lasts || s.state.final) {
+	if cause == "" && s.state != restored || (s.end == nil) != (s.state.lasts || s.state.final) {
 		t.Fatal("the fault needs a cause, and an end exactly if its state passes")
 	}
 	s.match = regexp.MustCompile("(?is)" + cause)
@@ -115,7 +117,7 @@ func runRow(t *testing.T, r row) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	defer abort() // begin or end can fail the test
-	for _, c := range cells {
+	for _, c := range s.state.columns() {
 		s.startCell(ctx, t, &running, c.call, c.run)
 	}
 	s.began.change(func() {
