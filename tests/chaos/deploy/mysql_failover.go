@@ -104,9 +104,13 @@ func (c *mysqlCluster) openPrimary() {
 	c.env.Must(os.Setenv(primaryVariable, path))
 }
 
+// settle reconnects the replicas, and polls them. A wait inside the server would time out at
+// once after its clock has been stepped back.
 func (c *mysqlCluster) settle() {
 	for _, n := range c.replicas() {
-		c.reconnect(n.MySQL)
+		n.MustDo("STOP REPLICA; START REPLICA")
+		caughtUp := "SELECT GTID_SUBSET('" + c.primary.MustDo("SELECT @@gtid_executed")[0][0] + "', @@gtid_executed)"
+		servers.Until(c.env, n.Addr()+" catches up", func() bool { return n.MustDo(caughtUp)[0][0] == "1" })
 	}
 }
 
