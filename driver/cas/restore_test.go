@@ -71,7 +71,8 @@ func (q *sequence) cycle(clients ...driver.Backend) {
 }
 
 // restoreCase is one history around a backup. The client "author" wrote the record last
-// before the backup, and "witness" made the grants that the restore undoes.
+// before the backup, and "witness" made the grants that the restore undoes. "reader" has seen
+// only the first of those.
 type restoreCase struct {
 	age      time.Duration
 	held     bool   // at the time of the backup
@@ -87,6 +88,7 @@ func (c restoreCase) run(t *testing.T) {
 	for _, name := range []string{"author", "witness", "reader", "new"} {
 		clients[name] = open(t, &conn{server: s}, c.opts)
 	}
+	q.cycle(clients["witness"]) // so that it goes on in the author's block
 	lease := q.lock(clients["author"], 5*time.Second)
 	if !c.held {
 		release(t, clients["author"], lease)
@@ -95,10 +97,12 @@ func (c restoreCase) run(t *testing.T) {
 	if c.held {
 		release(t, clients["author"], lease)
 	}
-	for range 3 {
+	for i := range 3 {
 		time.Sleep(c.age / 3)
 		lease := q.lock(clients["witness"], time.Minute)
-		isFree(t, clients["reader"])
+		if i == 0 {
+			isFree(t, clients["reader"])
+		}
 		release(t, clients["witness"], lease)
 	}
 	time.Sleep(time.Millisecond)

@@ -125,6 +125,29 @@ func TestTokensRiseAfterDelayedCreation(t *testing.T) {
 	}
 }
 
+// While a client writes its block, the key has a whole life, and a third client creates it again.
+func TestTokensRiseAfterRecreation(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer()
+		var between int64
+		slow := open(t, &conn{server: s, onPut: func(w cas.Write, send func() (cas.Record, error)) (cas.Record, error) {
+			if len(w.Info.Holders) > 0 && between == 0 {
+				other := s.open(t)
+				between = cycle(t, other)
+				_ = other.Close() // deletes the record
+				s.locked(func() {
+					s.set("k", cas.Record{Key: "k", Version: "1", Data: []byte(`{"format":1,"write":"A","incarnation":"B"}`)})
+				})
+			}
+			return send()
+		}}, cas.Options{})
+		if token := cycle(t, slow); between == 0 || token <= between {
+			t.Errorf("token %d follows %d", token, between)
+		}
+	})
+}
+
 func TestRequestsPerCall(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

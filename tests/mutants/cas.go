@@ -14,7 +14,7 @@ var casMutants = []mutant{
 		file: "driver/cas/blocks.go",
 		old:  "r.incarnation == v.Incarnation && ",
 		new:  "",
-		pkg:  "./driver/cas", test: "^TestTokensRiseAfter(Damage|DelayedCreation)$",
+		pkg:  "./driver/cas", test: "^TestTokensRiseAfterRecreation$",
 	},
 	{
 		name: "cas/block-outlives-a-failover",

@@ -208,7 +208,11 @@ func testSemiSync(f, replica *fixture) {
 	f.finds(b, "replicas", driver.SeverityWarning, "after 3600000 ms")
 
 	for _, kill := range []string{"QUERY", "CONNECTION"} {
-		f.run(kill, func(f *fixture) { testKilledCommit(f, f.on(replica.server), kill) })
+		f.run(kill, func(f *fixture) { testKilledCommit(f, f.on(replica.server), f.backend(), kill) })
+		// A pool that nobody shares has simpler statements.
+		f.run(kill+" from a URL", func(f *fixture) {
+			testKilledCommit(f, f.on(replica.server), f.openURL(f.server.URL("prefix="+f.opts.Prefix)), kill)
+		})
 	}
 
 	replica.stop()
@@ -218,8 +222,7 @@ func testSemiSync(f, replica *fixture) {
 }
 
 // A commit that no replica has acknowledged is no grant, also when the owner asks again.
-func testKilledCommit(f, replica *fixture, kill string) {
-	b := f.backend()
+func testKilledCommit(f, replica *fixture, b driver.Backend, kill string) {
 	f.Must(b.Release(f.Ctx(), f.Granted(b, request("k", "first"))))
 	replica.stop()
 	done, ctx := make(chan error, 1), f.Ctx()
