@@ -42,8 +42,8 @@ var overloadMutants = []mutant{
 	{
 		name: "overload/pause-outlasts-ticket",
 		file: "acquire.go",
-		old:  "delay = m.policy.WaiterBackoff(a.failures)",
-		new:  "delay += m.policy.WaiterBackoff(a.failures)",
+		old:  "if a.queued {\n\t\treturn a.backOff(ctx)",
+		new:  "if false {\n\t\treturn a.backOff(ctx)",
 		pkg:  ".", test: "^TestGuaranteeSlowPausesEndInTime$",
 	},
 	{
