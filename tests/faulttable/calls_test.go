@@ -60,6 +60,10 @@ func (c *cell) onManager(openInState bool, call func(context.Context, *dlm.Manag
 		return call(ctx, m)
 	}
 	c.awaitBegin()
+	if c.state == sessionChanged && lazy.m == nil {
+		// Opening changes the pool's sessions, which is the application's time and not the call's.
+		lazy.m = openManager(c.t, c.open, fewRetries)
+	}
 	c.attempt(once)
 	c.awaitEnd()
 	if !c.state.final {
