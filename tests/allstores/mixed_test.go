@@ -61,3 +61,15 @@ func TestAddressesOfDifferentClusters(t *testing.T) {
 		})
 	}
 }
+
+// The comparison must not take the servers of one ensemble for strangers, also if only its users may read.
+func TestServersOfOneEnsemble(t *testing.T) {
+	t.Parallel()
+	r, nodes := rig.Fixture{T: t}, servers.StartZooKeeper(t, &servers.ZooKeeperConfig{Nodes: 2})
+	for range 5 {
+		m, err := dlmurl.Open(r.Ctx(), "zk://app:secret@"+nodes[0].Addr()+","+nodes[1].Addr(), nil)
+		r.Must(err)
+		r.Release(r.Acquire(m, "k", time.Minute))
+		r.Must(m.Close(r.Ctx()))
+	}
+}
