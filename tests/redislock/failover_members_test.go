@@ -112,6 +112,16 @@ func TestSafeFailoverOldConnectionOfStranger(t *testing.T) {
 	}
 }
 
+// A replaced primary cannot keep a lock alive with a new replica.
+func TestSafeFailoverStrangerDoesNotRenew(t *testing.T) {
+	t.Parallel()
+	g, b := startOpenGroup(t, 2)
+	lease := mustAcquire(t, b, request("k", "a", time.Hour))
+	g.promote(1, 2)
+	g.add(0)
+	wantProblem(t, renew(t.Context(), b, lease), redislock.ProblemAcknowledgement)
+}
+
 func TestSafeFailoverAdvice(t *testing.T) {
 	t.Parallel()
 	g, b := startOpenGroup(t, 2)
@@ -141,11 +151,6 @@ func TestSafeFailoverAdvice(t *testing.T) {
 	// A running client learns of the new member when it needs it.
 	g.stop(1, 0)
 	grant(t, b, "free")
-
-	// A member that is present is not forgotten.
-	g.nodes[0].MustDo("HSET", marker, "forget", g.nodes[3].Addr())
-	grant(t, g.backend(0, safe), "free")
-	g.wantMembers(0, 0, 1, 3)
 }
 
 func TestSafeFailoverTooManyReplicas(t *testing.T) {

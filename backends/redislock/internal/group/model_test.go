@@ -157,12 +157,54 @@ func TestModelFindsKnownHoles(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			failure := explore(c.protocol, c.setup, *runs, twoHolders)
+			failure := explore(c.protocol, c.setup, 5000, twoHolders)
 			if failure == "" {
-				t.Errorf("%d runs found no second holder", *runs)
+				t.Error("no run has two holders")
 			}
 			t.Log(failure)
 		})
+	}
+}
+
+// These histories are too rare for random runs, and need a timing that real servers do not
+// allow. The step marked with * is tried before each request of the call that follows it.
+func TestModelRareHistories(t *testing.T) {
+	for name, c := range map[string]struct {
+		setup setup
+		steps string
+	}{
+		"a member misses that a server has joined": {
+			setup{started: 2, total: 4, replicas: 1},
+			`follow C A; * cut B; newclient A; cut C; promote B; follow A B; follow D B; acquire B;
+			promote C; follow A C; acquire C; wait; acquire B; acquire C`,
+		},
+		"members are forgotten just after they have granted the lock": {
+			setup{started: 3, total: 4, replicas: 1},
+			`promote B; follow C B; follow D A; wait; acquire B; retire B; retire C; forget A B; acquire A; forget A C; acquire A;
+			follow D A; acquire A`,
+		},
+		"a replica returns from another primary during a grant": {
+			setup{started: 3, total: 3, replicas: 1},
+			`acquire A; promote B; follow C B; wait; wait; acquire B; * follow C A; acquire A`,
+		},
+		"both halves of a pair get new replicas": {
+			setup{started: 2, total: 6, replicas: 1},
+			`promote B; follow C A; follow D A; follow E B; * follow F B; acquire A; acquire B; wait; acquire A; acquire B`,
+		},
+		"a stranger acknowledges a renewal": {
+			setup{started: 3, total: 4, replicas: 1},
+			`acquire A; promote B; follow C B; * follow D A; wait; wait; acquire B`,
+		},
+	} {
+		for requests := range 12 {
+			var steps []step
+			for text := range strings.SplitSeq(strings.Replace(c.steps, "*", fmt.Sprint("after ", requests), 1), ";") {
+				steps = append(steps, strings.Fields(text))
+			}
+			if r := play(identifying{}, c.setup, steps); r.violation != "" {
+				t.Errorf("%s, after %d requests: %s", name, requests, r.violation)
+			}
+		}
 	}
 }
 
