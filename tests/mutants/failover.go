@@ -121,4 +121,11 @@ var failoverMutants = []mutant{
 		new:  "responds[i] = refused",
 		pkg:  "./tests/redislock", test: "^TestSafeFailoverAdvice$",
 	},
+	{
+		name: "redis/first-login-keeps-read-timeout",
+		file: "backends/redislock/internal/server/setup.go",
+		old:  "c.expectSlowLogin()",
+		new:  "",
+		pkg:  "./backends/redislock/internal/server", test: "^TestFirstLoginOutlastsTheReadTimeout$",
+	},
 }

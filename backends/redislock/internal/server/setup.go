@@ -25,6 +25,7 @@ func (c *Conn) Verify(ctx context.Context) (Info, error) {
 	if c.Cluster != nil {
 		return c.verifyAnyPrimary(ctx)
 	}
+	c.expectSlowLogin()
 	return c.verify(ctx, c, ProbeTag)
 }
 

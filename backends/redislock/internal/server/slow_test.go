@@ -22,6 +22,8 @@ const readTimeout = 2 * time.Second
 type slowServer struct {
 	delay  atomic.Int64
 	logins atomic.Int32
+	// slowLogin delays the responses to HELLO too.
+	slowLogin atomic.Bool
 	closed context.Context
 }
 
@@ -41,7 +43,12 @@ func (s *slowServer) serve(conn net.Conn) {
 		switch {
 		case strings.Contains(command.String(), "hello"):
 			s.logins.Add(1)
-			reply, delay = "-ERR unknown command\r\n", time.After(0)
+			reply = "-ERR unknown command\r\n"
+			if !s.slowLogin.Load() {
+				delay = time.After(0)
+			}
+		case strings.Contains(command.String(), "evalsha") && s.slowLogin.Load():
+			reply = "*0\r\n" // the test of permissions finds no denial
 		case strings.Contains(command.String(), "hangs"):
 			delay = nil
 		}
@@ -98,6 +105,34 @@ func TestRetryOutlastsTheReadTimeout(t *testing.T) {
 		first, second := send(t, c, time.Minute, Call{}), send(t, c, time.Minute, Call{})
 		if !IsTimeout(first) || second != nil {
 			t.Errorf("%v and then %v, want a timeout and a success", first, second)
+		}
+	})
+}
+
+func TestFirstLoginOutlastsTheReadTimeout(t *testing.T) {
+	withSlowServer(t, func(t *testing.T, s *slowServer, c *Conn) {
+		s.delay.Store(int64(2 * readTimeout))
+		s.slowLogin.Store(true)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if _, err := c.Verify(ctx); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+func TestSlowCallThatIsGivenUpKeepsItsConnection(t *testing.T) {
+	withSlowServer(t, func(t *testing.T, s *slowServer, c *Conn) {
+		s.delay.Store(int64(readTimeout * 3 / 2))
+		if err := send(t, c, time.Minute, Call{Renewal: true}); err != nil {
+			t.Fatal(err)
+		}
+		if err := send(t, c, time.Second, Call{}); err == nil {
+			t.Fatal("the call has outlasted its context")
+		}
+		time.Sleep(time.Minute)
+		if stats := c.Single.PoolStats().PipelineStats; stats.TotalConns != 1 {
+			t.Errorf("%d connections are left", stats.TotalConns)
 		}
 	})
 }

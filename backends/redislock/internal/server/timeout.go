@@ -28,11 +28,24 @@ func (c *Conn) patientClient(ctx context.Context, node *redis.Client, renewal bo
 	if node == nil {
 		node = c.Single
 	}
-	timeout := min(time.Until(deadline), maxReadTimeout)
-	if own := node.Options().ReadTimeout; own <= 0 || own >= timeout {
+	own, timeout := node.Options().ReadTimeout, time.Until(deadline)
+	if !renewal {
+		// The connection outlasts its caller. The retry has no time for a slow login as well.
+		timeout += 2 * own
+	}
+	timeout = min(timeout, maxReadTimeout)
+	if own <= 0 || own >= timeout {
 		return nil
 	}
 	return redisclient.WithTimeout(node, c.Cluster, timeout)
+}
+
+// expectSlowLogin lets the next request wait if the client has no connection yet. A short-lived
+// process has no time to find out first that the read timeout is too short.
+func (c *Conn) expectSlowLogin() {
+	if c.Single != nil && c.Single.PoolStats().TotalConns == 0 {
+		c.slow.Store(true)
+	}
 }
 
 // observeDuration records whether a request that began at start needed more than the read timeout.
