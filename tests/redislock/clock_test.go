@@ -84,7 +84,9 @@ const hourWithMargin = time.Hour + time.Hour/50
 
 func TestExactFailoverPause(t *testing.T) {
 	t.Parallel()
-	clients, clock := clockedClients(t, startGroup(t, 1).nodes[0])
+	primary := startGroup(t, 1).nodes[0]
+	primary.MustDo("ACL", "SETUSER", "default", "-client") // the replica's age is on the real clock
+	clients, clock := clockedClients(t, primary)
 	b := backend(t, clients[0], safe)
 	wantPause(t, b, "for another")
 	clock.advance(hourWithMargin - time.Microsecond)

@@ -94,11 +94,15 @@ func TestPreview(t *testing.T) {
 		},
 		"a member that is present is to be forgotten": {
 			map[string]string{"members": "a b c", "forget": "b c", "term": "id 2 0 0", "since": "0"},
-			"a b", group.Term{ReplID: "id", Full: 2}, nil, open, "a b",
+			"a b",
+			group.Term{ReplID: "id", Full: 2},
+			nil, open, "a b",
 		},
 		"a member that is present is to be forgotten, and another is missing": {
 			map[string]string{"members": "a b c", "forget": "b", "term": "id 2 0 0", "since": "0"},
-			"a b", group.Term{ReplID: "id", Full: 2}, nil, open, "a b c",
+			"a b",
+			group.Term{ReplID: "id", Full: 2},
+			nil, open, "a b c",
 		},
 		"two replicas have one address": {
 			map[string]string{"members": "a b c", "term": "id 2 0 0", "since": "0"}, "d b b", group.Term{ReplID: "next"}, nil, stuck, "a b c",

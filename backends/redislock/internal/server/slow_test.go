@@ -24,7 +24,7 @@ type slowServer struct {
 	logins atomic.Int32
 	// slowLogin delays the responses to HELLO too.
 	slowLogin atomic.Bool
-	closed context.Context
+	closed    context.Context
 }
 
 func (s *slowServer) serve(conn net.Conn) {
