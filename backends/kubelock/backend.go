@@ -67,5 +67,8 @@ func NewLockManager(client *http.Client, server string, cfg *dlm.LockConfig, opt
 // has released, and leaves the HTTP client open.
 func (b *Backend) Close() error {
 	b.closed.Store(true)
-	return b.engine.Close()
+	err := b.engine.Close()
+	b.store.tasks.Stop()
+	b.store.tasks.Wait()
+	return err
 }

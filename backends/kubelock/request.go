@@ -92,14 +92,21 @@ func (c *client) call(ctx context.Context, req request, result object, kinds ...
 	return resp.Header, nil
 }
 
+// awaitPauses returns nil when a request may be sent.
+func (c *client) awaitPauses(ctx context.Context, lists bool) error {
+	if err := c.throttle.wait(ctx); err != nil || !lists {
+		return err
+	}
+	return c.listThrottle.wait(ctx)
+}
+
 // send sends a request once. net/http repeats a write only if the server cannot have processed it.
 func (c *client) send(ctx context.Context, r request) (*http.Response, error) {
 	throttle := &c.throttle
-	err := throttle.wait(ctx)
-	if err == nil && r.lists() {
+	if r.lists() {
 		throttle = &c.listThrottle
-		err = throttle.wait(ctx)
 	}
+	err := c.awaitPauses(ctx, r.lists())
 	if err != nil {
 		return nil, storeerr.NotApplied(err)
 	}

@@ -4,10 +4,9 @@ import (
 	"context"
 	"errors"
 	"net/http"
-	"net/url"
-	"strings"
 
 	"github.com/go-dlm/dlm/driver/cas"
+	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
 const pageSize = "500"
@@ -17,6 +16,9 @@ type store struct {
 	*client
 	opts   Options
 	leases string // the path of the namespace's Leases
+	// listing has room for the one listing in flight, which runs in tasks.
+	listing chan struct{}
+	tasks   *task.Group
 }
 
 var _ cas.Watcher = (*store)(nil)
@@ -27,7 +29,8 @@ func newStore(httpClient *http.Client, server string, opts *Options) (*store, er
 		return nil, err
 	}
 	c, err := newClient(httpClient, server, o.Namespace)
-	return &store{c, o, "/apis/" + apiVersion + "/namespaces/" + o.Namespace + "/leases"}, err
+	leases := "/apis/" + apiVersion + "/namespaces/" + o.Namespace + "/leases"
+	return &store{client: c, opts: o, leases: leases, listing: make(chan struct{}, 1), tasks: task.NewGroup()}, err
 }
 
 func (s *store) path(key string) string { return s.leases + "/" + leaseName(s.opts.Prefix, key) }
@@ -77,28 +80,3 @@ func (s *store) Delete(ctx context.Context, key, version string) error {
 	return err
 }
 
-// List returns all matches, because the server orders Leases by name and not by key.
-func (s *store) List(ctx context.Context, prefix, after string, _ int) ([]cas.Record, error) {
-	var records []cas.Record
-	query := url.Values{"labelSelector": {prefixLabel + "=" + s.opts.Prefix}, "limit": {pageSize}}
-	for {
-		var page leaseList
-		header, err := s.call(ctx, request{http.MethodGet, s.leases + "?" + query.Encode(), nil}, &page, "LeaseList")
-		if err != nil {
-			return nil, err
-		}
-		for _, l := range page.Items {
-			key := l.Metadata.Annotations[keyAnnotation]
-			if key <= after || !strings.HasPrefix(key, prefix) || l.Metadata.Name != leaseName(s.opts.Prefix, key) {
-				continue
-			}
-			if record, err := l.record(key, serverTime(header)); err == nil { // a damaged Lease fails only its own key
-				records = append(records, record)
-			}
-		}
-		if page.Metadata.Continue == "" {
-			return records, nil
-		}
-		query.Set("continue", page.Metadata.Continue)
-	}
-}

@@ -51,4 +51,11 @@ var slowMutants = []mutant{
 		new:  "if true {",
 		pkg:  ".", test: "^TestNotificationEndsAWaitersBackoff$",
 	},
+	{
+		name: "slow/kubernetes-listings-pile-up",
+		file: "backends/kubelock/list.go",
+		old:  "time.AfterFunc(listOverrun,",
+		new:  "time.AfterFunc(0*listOverrun,",
+		pkg:  "./backends/kubelock", test: "^TestSlowListingsDoNotPileUp$",
+	},
 }
