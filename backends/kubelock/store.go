@@ -79,4 +79,3 @@ func (s *store) Delete(ctx context.Context, key, version string) error {
 	_, err = s.call(ctx, request{http.MethodDelete, s.path(key), options}, new(typeMeta), "Status", "Lease")
 	return err
 }
-

@@ -79,6 +79,9 @@ func (c *check) passed(err error) bool {
 		return true
 	}
 	f := failures[problemOf(err)]
+	if hasNumber(err, erLockWait) {
+		f.check, f.fix = checkSession, lockWaitHint
+	}
 	if e, ok := errors.AsType[*ServerError](err); ok {
 		err = e
 	}

@@ -158,7 +158,9 @@ func classify(ctx context.Context, err error) error {
 	switch {
 	case tooManyConnections(err):
 		return storeerr.NotApplied(fmt.Errorf("%s: %w; raise the limit of the account or the server", pkg, err))
-	case lostRace(err), hasNumber(err, erDuplicateKey, 1205), errors.Is(err, mysql.ErrPktTooLarge): // lock wait timeout
+	case hasNumber(err, erLockWait):
+		return storeerr.NotApplied(fmt.Errorf("%s: %w; %s", pkg, err, lockWaitHint))
+	case lostRace(err), hasNumber(err, erDuplicateKey), errors.Is(err, mysql.ErrPktTooLarge):
 		return storeerr.NotApplied(fmt.Errorf("%s: %w", pkg, err))
 	case ctx.Err() != nil:
 		return fmt.Errorf("%s: %w", pkg, withCause(ctx, err))
@@ -169,6 +171,11 @@ func classify(ctx context.Context, err error) error {
 	}
 	return fmt.Errorf("%s: %w", pkg, storeerr.MarkDeadline(ctx, err))
 }
+
+const (
+	erLockWait   = 1205
+	lockWaitHint = "another session locks the table or a row; a dump needs --single-transaction"
+)
 
 // withCause makes err match the reason why ctx has ended.
 func withCause(ctx context.Context, err error) error {

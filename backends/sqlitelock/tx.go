@@ -126,11 +126,11 @@ func (b *Backend) checkFiles(s *session) error {
 		current, err := os.Stat(b.path + suffix)
 		switch {
 		case err != nil:
-			return unusable("%s has been removed while it was in use: %w", b.path+suffix, err)
+			return unusable("%s has been removed while it was in use: %w; restart the process that had it open", b.path+suffix, err)
 		case i >= len(known):
 			known = append(known, current)
 		case !os.SameFile(current, known[i]):
-			return unusable("%s has been replaced while it was in use", b.path+suffix)
+			return unusable("%s has been replaced while it was in use; restart the process that had it open", b.path+suffix)
 		}
 	}
 	s.logFiles = known[1:]

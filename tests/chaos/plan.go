@@ -18,7 +18,8 @@ const maxDuration = 24 * time.Hour
 // presets are names for lists of runs.
 var presets = map[string]string{
 	"table": "all:mixed,all:one-down,postgres:clock-forward,redis-quorum:clock-forward,redsync:clock-forward," +
-		"redis-sentinel-wait:clock-forward,redis-cluster:clock-forward",
+		"redis-sentinel:clock-forward,redis-sentinel-wait:clock-forward,redis-cluster:clock-forward," +
+		"mysql-failover:leader-kill+partition+switchover",
 	"smoke": "raft-clients:leader-kill+client-term,etcd:partition+delay,redis-quorum:loss+crash,postgres:switchover+clock-back",
 }
 

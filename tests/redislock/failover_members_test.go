@@ -151,6 +151,18 @@ func TestSafeFailoverAdvice(t *testing.T) {
 	// A running client learns of the new member when it needs it.
 	g.stop(1, 0)
 	grant(t, b, "free")
+
+	// Two missing members are forgotten with one command.
+	g.stop(3, 0)
+	g.add(0)
+	fix = advice(0, driver.SeverityCritical)
+	command := regexp.MustCompile(`HSET (\S+) forget "(\S+ \S+)"`).FindStringSubmatch(fix)
+	if command == nil {
+		t.Fatalf("the advice is %q", fix)
+	}
+	g.nodes[0].MustDo("HSET", command[1], "forget", command[2])
+	_, _ = try(t, g.backend(0, safe), "other", "a") // any call applies it, even during a pause
+	g.wantMembers(0, 0, 4)
 }
 
 func TestSafeFailoverTooManyReplicas(t *testing.T) {

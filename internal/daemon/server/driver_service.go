@@ -35,6 +35,9 @@ func (s driverService) Info(ctx context.Context, _ *dlmv1.InfoRequest) (*dlmv1.I
 
 func (s driverService) Check(ctx context.Context, _ *dlmv1.CheckRequest) (*dlmv1.CheckResponse, error) {
 	findings, err := s.store.check(ctx)
+	if err == nil && len(findings) == 0 {
+		findings = s.probeFindings(ctx)
+	}
 	if err == nil && s.cfg.Findings != nil {
 		findings = append(findings, s.cfg.Findings()...)
 	}

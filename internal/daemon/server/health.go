@@ -45,6 +45,19 @@ func (s *Server) ready() error {
 	return err
 }
 
+// probeFindings reports a failing store that has no checks of its own.
+func (s *Server) probeFindings(ctx context.Context) []driver.Finding {
+	_, inspectable := driver.As[driver.Inspector](s.cfg.Backend)
+	if !inspectable || s.cfg.Cluster != nil {
+		return nil
+	}
+	err := s.Probe(ctx)
+	if err == nil {
+		return nil
+	}
+	return []driver.Finding{{Check: "store", Severity: driver.SeverityCritical, Detail: err.Error(), Fix: "See the daemon's log."}}
+}
+
 // Probe reports why the node cannot serve requests.
 func (s *Server) Probe(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)

@@ -83,6 +83,7 @@ func TestProbes(t *testing.T) {
 	f.get("/readyz").want(t, 503)
 	f.get("/healthz").want(t, 200)
 	f.send(t.Context(), http.MethodPost, "/grpc.health.v1.Health/Check", "{}").want(t, 200, "NOT_SERVING")
+	f.send(t.Context(), http.MethodPost, "/dlm.v1.DriverService/Check", "{}").want(t, 200, "CRITICAL")
 }
 
 type describedStore struct {

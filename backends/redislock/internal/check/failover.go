@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -116,15 +115,23 @@ func (c *Checker) fixAbsent(ctx context.Context, key string, absent []string) st
 	}
 	wg.Wait()
 	advice := []string{"make each missing server a replica of this primary again, at its old address"}
+	var silent []string
 	for i, addr := range absent {
 		if responds[i] {
 			advice = append(advice, addr+" is running")
 		} else {
-			advice = append(advice, fmt.Sprintf("only if you have shut down %s for good, run HSET %s forget %s and acquire any lock", addr, aclWord(key), addr))
+			silent = append(silent, addr)
 		}
 	}
-	if slices.Contains(responds, false) {
-		advice = append(advice, "never forget a server that is merely unreachable, because it may still grant locks")
+	if len(silent) > 0 {
+		// One command names them all, because a second one would overwrite the first.
+		list := strings.Join(silent, " ")
+		if len(silent) > 1 {
+			list = `"` + list + `"`
+		}
+		advice = append(advice,
+			fmt.Sprintf("only if you have shut down %s for good, run HSET %s forget %s and acquire any lock", strings.Join(silent, " and "), aclWord(key), list),
+			"never forget a server that is merely unreachable, because it may still grant locks")
 	}
 	return strings.Join(advice, "; ")
 }
