@@ -4,8 +4,8 @@
 set -euo pipefail
 
 python=3.12
-# Python packages, by their names on PyPI. Only the released client that `make compat` runs needs httpx.
-packages=(build=1.6.1 dnspython=2.8.0 h11=0.16.0 hatchling=1.32.4 httpx=0.28.1 mypy=1.20.0 pip=26.2.1 pytest=9.1.1 ruff=0.16.9)
+# Python packages, by their names on PyPI. Only the released clients that `make compat` runs need h11 and httpx.
+packages=(build=1.6.1 dnspython=2.8.0 gevent=25.9.1 h11=0.16.0 hatchling=1.32.4 httpx=0.28.1 mypy=1.20.0 pip=26.2.1 pytest=9.1.1 ruff=0.16.9)
 
 # Other versions get another directory, so older checkouts keep working.
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/dlm-test-tools

@@ -1,17 +1,16 @@
-"""A daemon in memory, and an event loop in virtual time."""
+"""A daemon in memory, and a loop in virtual time."""
 
-import asyncio
+import contextvars
 import functools
 import json
 import math
-import selectors
 from dataclasses import dataclass
 
 from dlm_client import UnavailableError, _config
 from dlm_client._http import Node
 from dlm_client._lease import Lease
+from dlm_client._loop import Future, Loop, Task, current, get_running_loop, loop_time, sleep
 from dlm_client._protocol import Claim, Response
-from dlm_client._running import loop_time
 from dlm_client._session import Session
 
 
@@ -57,7 +56,7 @@ class Daemon:
         if method == "Release" and "requestId" in body:
             method = "Withdraw"
         calls = self.greeted if method == "Info" else self.calls
-        calls.append(Call(asyncio.get_running_loop().time(), node.name, method, body))
+        calls.append(Call(get_running_loop().time(), node.name, method, body))
         fault = self.faults.get((node.name, method), self.faults.get(node.name))
         if isinstance(fault, list):
             fault = fault.pop(0) if fault else None
@@ -71,11 +70,11 @@ class Daemon:
         self.most_active = max(self.most_active, self.active)
         try:
             if fault == "silent":
-                await asyncio.Future()
+                await Future()
             if method == "Acquire" and body["key"] in self.holders and not isinstance(fault, tuple | str):
                 await self.wait(body)
             status, response, *header = fault if isinstance(fault, tuple) else self.serve(node.name, method, body)
-            await asyncio.sleep(fault if isinstance(fault, int | float) else 0)
+            await sleep(fault if isinstance(fault, int | float) else 0)
         finally:
             self.active -= 1
         if fault == "lost":
@@ -84,7 +83,7 @@ class Daemon:
 
     async def wait(self, body):
         if self.holders[body["key"]][0] != self.owner(body):
-            await asyncio.sleep(float(body["wait"][:-1]))
+            await sleep(float(body["wait"][:-1]))
 
     def owner(self, body):
         return f"{body['label'] or 'anonymous'}/{body['requestId']}"
@@ -123,26 +122,23 @@ class Daemon:
                 return 200, {"locks": [{"key": k} for k in keys], "nextAfter": keys[1] if keys[1:] else ""}
 
 
-class VirtualLoop(asyncio.SelectorEventLoop):
+class VirtualLoop(Loop):
     """Jumps to the next timer instead of sleeping. With a `step`, each sleep lasts a multiple of that."""
 
     def __init__(self):
+        super().__init__(lambda: self.now)
         self.now = self.step = 0.0
-        selector = selectors.SelectSelector()
-        selector.select = self.jump
-        super().__init__(selector)
+        self.errors = []
 
-    def time(self):
-        return self.now
-
-    def jump(self, timeout):
-        assert timeout is not None, "all tasks are blocked"
+    def poll(self, until):
+        if self.ready or until <= self.now:
+            return
+        assert until < math.inf, "all tasks are blocked"
         assert self.now < 10_000, "the test does not end"
-        if timeout and self.step:
-            self.now += self.step * math.ceil((self._scheduled[0].when() - self.now) / self.step)
-        elif timeout:
-            self.now = self._scheduled[0].when()
-        return []
+        self.now = self.now + self.step * math.ceil((until - self.now) / self.step) if self.step else until
+
+    def report(self, error):
+        self.errors.append(error)
 
 
 class World(Daemon):
@@ -150,10 +146,14 @@ class World(Daemon):
 
     def __init__(self, url="dlm://a,b,c"):
         super().__init__()
-        self.session, self.losses = Session(_config.load(url), self), []
+        self.url, self.losses = url, []
+
+    @functools.cached_property
+    def session(self):
+        return Session(_config.load(self.url), self)
 
     def lease(self, key="k", ttl=6, wait=math.inf, block=None, **options):
-        lease = Lease(Claim(key, ttl, wait, **options), asyncio.get_running_loop().time, block)
+        lease = Lease(Claim(key, ttl, wait, **options), get_running_loop().time, block)
         lease.on_loss = lambda: self.losses.append((round(loop_time(), 6), key, lease.loss().reason))
         return lease
 
@@ -170,13 +170,25 @@ class World(Daemon):
         self.faults = dict.fromkeys("abc", fault)
 
 
+def run_on(loop, work):
+    """Run a coroutine to its end, and cancel the tasks that it leaves."""
+
+    def run():
+        current.set(loop)
+        task = Task(work)
+        while not task.done():
+            loop.run_once()
+        loop.cancel_all()
+        return task.result()
+
+    return contextvars.copy_context().run(run)
+
+
 def virtual(test):
     @functools.wraps(test)
     def run(**arguments):
-        errors = []
-        with asyncio.Runner(loop_factory=VirtualLoop) as runner:
-            runner.get_loop().set_exception_handler(lambda _, context: errors.append(context))
-            runner.run(test(**arguments))
-        assert not errors
+        loop = VirtualLoop()
+        run_on(loop, test(**arguments))
+        assert not loop.errors
 
     return run

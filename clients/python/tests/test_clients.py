@@ -11,14 +11,14 @@ import signal
 import sys
 import threading
 import time
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from logging.handlers import QueueHandler
 
 import pytest
 from fakes import Daemon
 
 import dlm_client as dlm
-from dlm_client import _base, _nodes, _runner
+from dlm_client import _base, _loop, _runner, _threads
 
 
 class World(Daemon):
@@ -27,12 +27,12 @@ class World(Daemon):
     def advance(self, client, seconds):
         """Move the clock, and wake the client's thread."""
         self.now += seconds
-        client._runner.submit(lambda _: asyncio.sleep(0))
+        client._runner.submit(lambda _: _loop.sleep(0))
 
     async def wait(self, body):
         if body["wait"] == "2.000s":
             self.on_wait()
-            await asyncio.Future()
+            await _loop.Future()
 
 
 @pytest.fixture
@@ -208,7 +208,7 @@ def test_warning_does_not_wait_for_a_locked_handler(monkeypatch):
     handler = QueueHandler(records)
     monkeypatch.setattr(logging.getLogger("dlm_client"), "handlers", [handler])
     with handler.lock:
-        thread = threading.Thread(target=_nodes.warn, args=("locked handler",))
+        thread = threading.Thread(target=_threads.warn, args=("locked handler",))
         thread.start()
         thread.join()
     while records.get().message != "locked handler":
@@ -227,6 +227,54 @@ def test_block_is_entered_once(client):
     with block as lock:
         pytest.raises(RuntimeError, block.__enter__).match("only once")
         assert lock.held
+
+
+def await_renewal(w, client, key):
+    w.advance(client, 10)
+    deadline = time.monotonic() + 10
+    while not any(call.time == 10 and call.body.get("key") == key for call in w.calls):
+        assert time.monotonic() < deadline, "the lock is not renewed"
+        time.sleep(0.001)
+
+
+@pytest.mark.parametrize("enter", [lambda block: block.__enter__(), lambda block: ExitStack().enter_context(block)])
+def test_block_that_is_entered_by_hand_keeps_its_lock(w, client, enter):
+    block = client.lock("k")
+    assert hasattr(block, "__exit__")
+    lost = enter(block).lost
+    del block
+    gc.collect()
+    await_renewal(w, client, "k")
+    assert not lost.is_set()
+
+
+@in_asyncio
+async def test_async_block_that_is_entered_by_hand_keeps_its_lock(w, client):
+    lock = await client.lock("k").__aenter__()
+    gc.collect()
+    await client.get("other")
+    await_renewal(w, client, "k")
+    assert lock.held
+    await lock.release()
+
+
+def test_acquired_lock_is_a_block(w, client):
+    with client.acquire("k") as lock:
+        assert lock.held
+    assert w.holders == {}
+    pytest.raises(dlm.LostError, lock.__enter__).match("was released")
+
+
+@in_asyncio
+async def test_acquired_async_lock_is_a_block_that_a_loss_cancels(w, client):
+    async def work():
+        async with await client.acquire("k"):
+            w.holders.clear()
+            w.advance(client, 10)
+            await asyncio.Future()
+
+    with pytest.raises(dlm.LostError):
+        await work()
 
 
 def test_held_error_names_the_key(w, client):

@@ -1,10 +1,9 @@
 """Real sockets, against a server on the loopback interface."""
 
-import asyncio
 import contextlib
 import http.server
 import os
-import selectors
+import select
 import shutil
 import socket
 import ssl
@@ -15,9 +14,10 @@ from types import SimpleNamespace
 
 import dns.resolver
 import pytest
+from fakes import run_on
 
 import dlm_client as dlm
-from dlm_client import _config, _runner, _session
+from dlm_client import _config, _loop, _poller, _runner, _session
 from dlm_client._http import Http, Node
 
 OK = b'HTTP/1.1 200 OK\r\nContent-Length: 11\r\n\r\n{"lock":{}}'
@@ -182,20 +182,27 @@ def test_srv_targets_must_have_the_domains_certificate(server, certs, monkeypatc
 
 @pytest.mark.parametrize(("url", "sent"), [("dlm://a", [True]), ("dlms://a?insecure=true", [])])
 def test_cancellation_closes_the_connection(url, sent):
-    async def main():
-        loop, seen = asyncio.get_running_loop(), []
-        with socket.create_server(("127.0.0.1", 0)) as listener:
-            listener.setblocking(False)
-            node = Node(*listener.getsockname(), "a")
-            post = asyncio.create_task(Http(_config.load(url)).post(node, "M", {}, lambda: seen.append(True), False))
-            with (await loop.sock_accept(listener))[0] as sock:
-                await loop.sock_recv(sock, 1)
-                post.cancel()
-                while await loop.sock_recv(sock, 4096):
-                    pass
+    async def main(listener):
+        seen, node = [], Node(*listener.getsockname(), "a")
+        post = _loop.Task(Http(_config.load(url)).post(node, "M", {}, lambda: seen.append(True), False))
+        while not select.select([listener], [], [], 0)[0]:
+            await _loop.sleep(0.001)
+        with listener.accept()[0] as sock:
+            while not select.select([sock], [], [], 0)[0]:
+                await _loop.sleep(0.001)
+            post.cancel()
+            await _loop.wait([post])
+            while sock.recv(4096):
+                pass
         assert seen == sent
 
-    asyncio.run(main())
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        run(main(listener))
+
+
+def run(work):
+    with contextlib.closing(_poller.SocketLoop(time.monotonic)) as loop:
+        return run_on(loop, work)
 
 
 def post_all(server, url, steps):
@@ -211,7 +218,7 @@ def post_all(server, url, steps):
         http.close_idle()
         return results
 
-    return asyncio.run(main())
+    return run(main())
 
 
 @pytest.mark.parametrize(
@@ -220,6 +227,13 @@ def post_all(server, url, steps):
         (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\n{\r\n1\r\n}\r\n0\r\n\r\n", (200, b"{}", ""), 1),
         (b"HTTP/1.0 429 No\r\nRetry-After: 7\r\n\r\nslow", (429, b"slow", "7"), 2),
         (b"HTTP/1.1 103 Hint\r\n\r\nHTTP/1.1 204 OK\r\nConnection: close\r\n\r\n", (204, b"", ""), 2),
+        (b"HTTP/1.1 200 OK\nTRANSFER-ENCODING:chunked\n\n2;a=b\n{}\n0\nTrailer: x\n\n", (200, b"{}", ""), 1),
+        (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\n{}\r\n0\r\n\r\n", False, 2),
+        (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip\r\n\r\n{}", False, 2),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: -1\r\n\r\n{}", False, 2),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n{}", False, 2),
+        (OK + OK, (200, b'{"lock":{}}', ""), 2),  # the second must not pass for the next response
+        pytest.param(b"HTTP/1.1 200 OK\r\n" + b"A: b\r\n" * 50_000, False, 2, id="endless header"),
         (OK[:-1], False, 2),
         (b"SSH-2.0\r\n\r\n", False, 2),
         (b"", False, 2),
@@ -241,16 +255,30 @@ def test_hurried_request_reads_the_token_only_after_a_refusal(server, tmp_path):
     assert [request.headers["Authorization"][7:] for request in server.seen] == ["old", "old", "old", "new"]
 
 
-def test_busy_loop_polls_only_after_a_millisecond_of_cpu_time(monkeypatch):
-    cpu = [1.0]
-    monkeypatch.setattr(time, "thread_time", lambda: cpu[0])
-    ours, theirs = socket.socketpair()
-    with ours, theirs, _runner._Selector() as selector:
-        selector.busy.acquire()
-        selector.register(ours, selectors.EVENT_WRITE)
-        assert [len(selector.select(timeout)) for timeout in (0, 0, 1)] == [1, 0, 1]
-        cpu[0] += 0.001
-        assert len(selector.select(0)) == 1
+def test_busy_loop_polls_only_after_a_hundred_callbacks():
+    with contextlib.closing(_poller.SocketLoop(time.monotonic)) as loop, contextlib.closing(socket.socket()) as sock:
+        polls = []
+        loop.watch(sock, _poller.WRITE, lambda: polls.append(passes))
+        for passes in range(1, 251):  # noqa: B007
+            loop.ready.append(lambda: None)
+            loop.run_once()
+        assert polls == [100, 200]
+
+
+@pytest.mark.parametrize("poll", [True, False])
+@pytest.mark.parametrize("secure", [True, False])
+def test_large_request_and_response(server, certs, monkeypatch, poll, secure):
+    async def main():
+        http = Http(_config.load("dlms://a?insecure=true&cert=old.crt&key=old.key" if secure else "dlm://a"))
+        return await http.post(Node("127.0.0.1", server.server_port, "a"), "M", {"": "x" * size}, lambda: None, False)
+
+    size = 8 << 20  # more than a socket's buffer
+    monkeypatch.chdir(certs)
+    if not poll:  # as on Windows
+        monkeypatch.delattr(select, "poll")
+    server.context = server_context(certs, "old") if secure else None
+    server.responses.append(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (size, b"y" * size))
+    assert run(main()).content.count(b"y") == size
 
 
 def test_child_shares_no_socket(server):

@@ -1,13 +1,12 @@
 """Acquisition, renewal, failover and release in virtual time."""
 
-import asyncio
 import math
 
 import pytest
 from fakes import World, failure, virtual
 
 import dlm_client as dlm
-from dlm_client._running import loop_time
+from dlm_client._loop import Task, get_running_loop, loop_time, sleep, wait
 
 OLD = 400, {"code": "invalid_argument", "message": 'unknown field "requestId"'}
 NODE_FAILURES = [
@@ -32,12 +31,12 @@ def w():
 @virtual
 async def test_renews_after_each_third_until_the_release(w):
     lease = await w.acquire()
-    await asyncio.sleep(5)
+    await sleep(5)
     assert lease.remaining() == 5
     assert await w.session.finish(lease) is None
-    await asyncio.sleep(60)
+    await sleep(60)
     assert w.log() == [(0, "a", "Acquire"), (2, "a", "Extend"), (4, "a", "Extend"), (5, "a", "Release")]
-    assert (w.holders, w.losses, len(asyncio.all_tasks())) == ({}, [], 1)
+    assert (w.holders, w.losses, len(get_running_loop().tasks)) == ({}, [], 1)
 
 
 @virtual
@@ -45,7 +44,7 @@ async def test_deadline_counts_from_the_request(w):
     w.faults = {("a", "Acquire"): [1], ("a", "Extend"): [0.5]}
     lease = await w.acquire()
     assert (loop_time(), lease.deadline) == (1, 6)
-    await asyncio.sleep(2)
+    await sleep(2)
     assert lease.deadline == 8
 
 
@@ -71,7 +70,7 @@ async def test_expired_grant_is_never_returned(w):
 async def test_loss_is_signalled_at_the_deadline(w, fault, options, when):
     await w.acquire(**options)
     w.fail_all(fault)
-    await asyncio.sleep(60)
+    await sleep(60)
     assert w.losses == [(when, "k", "expired")]
     assert w.calls[-1].time < when
 
@@ -80,7 +79,7 @@ async def test_loss_is_signalled_at_the_deadline(w, fault, options, when):
 async def test_silent_nodes_leave_time_for_the_last(w):
     lease = await w.acquire()
     w.faults = {"a": "silent", "b": "silent"}
-    await asyncio.sleep(6.5)
+    await sleep(6.5)
     assert w.log("Extend") == [(2, "a", "Extend"), (4, "b", "Extend"), (5, "c", "Extend")]
     assert lease.deadline == 11
 
@@ -89,7 +88,7 @@ async def test_silent_nodes_leave_time_for_the_last(w):
 async def test_slow_renewal_still_counts(w):
     lease = await w.acquire()
     w.fail_all(1.5)
-    await asyncio.sleep(60)
+    await sleep(60)
     assert lease.loss() is None
 
 
@@ -97,17 +96,17 @@ async def test_slow_renewal_still_counts(w):
 async def test_late_renewal_does_not_revive(w):
     lease = await w.acquire(ttl=1.5)
     w.fail_all(1.25)
-    await asyncio.sleep(1.875)
+    await sleep(1.875)
     assert (w.losses, lease.remaining(), lease.deadline) == ([(1.5, "k", "expired")], 0, 1.5)
 
 
 @virtual
 async def test_pause_is_noticed_before_any_timer_runs(w):
     lease = await w.acquire()
-    asyncio.get_running_loop().now = 6
+    get_running_loop().now = 6
     assert lease.loss().reason == "expired"
     assert (await w.session.finish(lease)).reason == "expired"
-    await asyncio.sleep(1)
+    await sleep(1)
     assert w.log() == [(0, "a", "Acquire"), (6, "a", "Release")]
 
 
@@ -116,7 +115,7 @@ async def test_pause_is_noticed_before_any_timer_runs(w):
 async def test_failed_renewal_moves_to_the_next_node(w, fault):
     await w.acquire()
     w.faults = {"a": fault}
-    await asyncio.sleep(3)
+    await sleep(3)
     assert w.log("Extend") == [(2, "a", "Extend"), (2.05, "b", "Extend")]
 
 
@@ -124,10 +123,10 @@ async def test_failed_renewal_moves_to_the_next_node(w, fault):
 async def test_batches_renewals_and_loses_only_the_removed_locks(w):
     for i in range(200):
         await w.acquire(str(i))
-        await asyncio.sleep(1 / 256)
+        await sleep(1 / 256)
     del w.holders["7"]
     w.holders["8"] = "other", "999"
-    await asyncio.sleep(2)
+    await sleep(2)
     assert [(call.time, len(call.body["locks"])) for call in w.calls[200:]] == [(2, 64), (2, 64), (2, 64), (2, 8)]
     assert w.losses == [(2, "7", "gone"), (2, "8", "taken")]
 
@@ -136,7 +135,7 @@ async def test_batches_renewals_and_loses_only_the_removed_locks(w):
 async def test_failed_entry_of_a_batch_moves_to_the_next_node(w):
     await w.acquire("x"), await w.acquire("y")
     w.faults = {"a": (200, {"results": [{"ttl": "6s", "validFor": "6s"}, {"error": {"reason": "REASON_UNAVAILABLE"}}]})}
-    await asyncio.sleep(3)
+    await sleep(3)
     assert (w.log()[-1], w.calls[-1].body["key"]) == ((2.05, "b", "Extend"), "y")
 
 
@@ -144,7 +143,7 @@ async def test_failed_entry_of_a_batch_moves_to_the_next_node(w):
 async def test_old_nodes_renew_singly_and_grant_nothing(w):
     await w.acquire("x"), await w.acquire("y")
     w.fail_all(lambda body: OLD if {"locks", "requestId"} & body.keys() else None)
-    await asyncio.sleep(60)
+    await sleep(60)
     with pytest.raises(dlm.UnsupportedError, match="upgrade"):
         await w.acquire()
     assert (w.losses, loop_time()) == ([], 60)
@@ -181,16 +180,16 @@ async def test_refuses_nodes_of_different_clusters(w):
 async def test_waiter_is_not_granted_by_a_new_cluster(url, cluster):
     w = World(url)
     w.holders["k"] = "other", "1"
-    waiter = asyncio.create_task(w.acquire())
-    await asyncio.sleep(1)
+    waiter = Task(w.acquire())
+    await sleep(1)
     w.fail_all("refused")
-    await asyncio.sleep(5)
+    await sleep(5)
     w.faults, w.holders, w.clusters = {}, {}, dict.fromkeys("abc", cluster)
-    await asyncio.wait([waiter])
+    await wait([waiter])
     if cluster == "one":
         assert waiter.result().token == 1
     else:
-        assert isinstance(waiter.exception(), dlm.InvalidError)
+        pytest.raises(dlm.InvalidError, waiter.result)
         assert w.holders == {}
 
 
@@ -198,7 +197,7 @@ async def test_waiter_is_not_granted_by_a_new_cluster(url, cluster):
 async def test_token_offset_is_added_to_tokens_and_removed_from_requests():
     w = World("dlm://a?token_offset=1000")
     leases = [await w.acquire(key) for key in "ab"]
-    await asyncio.sleep(20)
+    await sleep(20)
     assert [lease.token for lease in leases] == [1001, 1002]
     assert (await w.session.get("b")).holders[0].token == 1002
     assert [await w.session.finish(lease) for lease in leases] == [None, None]
@@ -230,10 +229,10 @@ async def test_wait_ends_on_time_and_is_withdrawn(w, wait, calls):
 @virtual
 async def test_cancelled_wait_is_withdrawn_again_after_its_last_request(w):
     w.holders["k"] = "other", "1"
-    with pytest.raises(TimeoutError):
-        async with asyncio.timeout(1):
-            await w.acquire()
-    await asyncio.sleep(60)
+    waiter = Task(w.acquire())
+    await sleep(1)
+    waiter.cancel()
+    await sleep(60)
     assert w.log()[2:] == [(1, "a", "Withdraw"), (1.25, "a", "Withdraw")]
 
 
@@ -251,10 +250,10 @@ async def test_wrong_address_fails(w, wait, when):
 @virtual
 async def test_wait_outlasts_an_outage(w, fault):
     w.holders["k"] = "other", "1"
-    waiter = asyncio.create_task(w.acquire())
-    await asyncio.sleep(1)
+    waiter = Task(w.acquire())
+    await sleep(1)
     w.fail_all(fault)
-    await asyncio.sleep(100)
+    await sleep(100)
     w.faults, w.holders = {}, {}
     assert (await waiter).remaining() == 6
     assert len({call.body["requestId"] for call in w.calls}) == 1
@@ -282,7 +281,7 @@ async def test_refusal_is_final(w, reason, error):
 @virtual
 async def test_candidate_keeps_trying(w, fault):
     w.fail_all(fault)
-    asyncio.get_running_loop().call_at(99, w.faults.clear)
+    get_running_loop().call_at(99, w.faults.clear)
     assert (await w.acquire(election=True, label="n")).token == 1
 
 
@@ -305,7 +304,7 @@ async def test_expiry_during_a_release_is_no_loss(w):
     lease = await w.acquire(ttl=1)
     w.fail_all("refused")
     w.holders.clear()
-    asyncio.get_running_loop().call_at(2, w.faults.clear)
+    get_running_loop().call_at(2, w.faults.clear)
     assert await w.session.finish(lease) is None
 
 
@@ -314,9 +313,9 @@ async def test_release_goes_on_in_the_background(w):
     lease = await w.acquire(ttl=30)
     w.fail_all("refused")
     assert (await w.session.finish(lease), loop_time()) == (None, 5)
-    await asyncio.sleep(20)
+    await sleep(20)
     w.faults.clear()
-    await asyncio.sleep(0.5)
+    await sleep(0.5)
     assert w.holders == {}
 
 
@@ -325,10 +324,10 @@ async def test_renewal_that_meets_the_release_is_no_loss(w):
     lease = await w.acquire()
     w.faults = {("a", "Extend"): [0.5]}
     holder = w.holders.pop("k")
-    await asyncio.sleep(2.25)
+    await sleep(2.25)
     w.holders["k"] = holder
     assert await w.session.finish(lease) is None
-    await asyncio.sleep(60)
+    await sleep(60)
     assert (w.losses, lease.loss(), len(w.calls)) == ([], None, 3)
 
 
@@ -336,12 +335,12 @@ async def test_renewal_that_meets_the_release_is_no_loss(w):
 async def test_close_releases_but_waits_for_a_block(w):
     await w.acquire("plain")
     in_block = await w.acquire("k", block="worker")
-    waiter = asyncio.create_task(w.acquire("k"))
-    await asyncio.sleep(1)
-    closing = asyncio.create_task(w.session.close("main"))
+    waiter = Task(w.acquire("k"))
+    await sleep(1)
+    closing = Task(w.session.close("main"))
     with pytest.raises(dlm.ClosedError):
         await waiter
-    await asyncio.sleep(2)
+    await sleep(2)
     assert (list(w.holders), w.losses) == (["k"], [(1, "plain", "closed"), (1, "k", "closed")])
     assert (await w.session.finish(in_block)).reason == "closed"
     await closing
@@ -362,21 +361,21 @@ async def test_close_does_not_hang_on_a_block(w, caller, when):
 async def test_polls_of_many_waiters_delay_no_other_call(w):
     await w.acquire()
     w.fail_all(lambda body: 0.125 if body.get("key") == "k" and body.get("wait") == "0.001s" else None)
-    waiters = [asyncio.create_task(w.acquire()) for _ in range(400)]
-    await asyncio.sleep(6)
+    waiters = [Task(w.acquire()) for _ in range(400)]
+    await sleep(6)
     await w.session.finish(await w.acquire("other"))
     assert loop_time() == 6
     await w.session.close(None)
-    await asyncio.gather(*waiters, return_exceptions=True)
+    await wait(waiters)
 
 
 @virtual
 async def test_polls_start_in_separate_passes_of_the_loop(w):
     await w.acquire()
-    waiters, started = [asyncio.create_task(w.acquire()) for _ in range(10)], set()
+    waiters, started = [Task(w.acquire()) for _ in range(10)], set()
     while (before := len(w.calls)) < 11:
-        await asyncio.sleep(0)
+        await sleep(0)
         started.add(len(w.calls) - before)
     assert started == {0, 1}
     await w.session.close(None)
-    await asyncio.gather(*waiters, return_exceptions=True)
+    await wait(waiters)

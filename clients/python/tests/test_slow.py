@@ -1,6 +1,5 @@
 """Slow nodes, a busy daemon, a stalled program and a crowd of waiters, in virtual time and with default timeouts."""
 
-import asyncio
 import itertools
 import random
 import time
@@ -9,7 +8,7 @@ import pytest
 from fakes import World, failure, virtual
 
 import dlm_client as dlm
-from dlm_client._running import loop_time
+from dlm_client._loop import Task, get_running_loop, loop_time, sleep, wait
 
 
 @pytest.fixture
@@ -32,14 +31,14 @@ def times(w, method):
 async def abandon(w, tasks):
     w.faults = {}
     await w.session.close(None)
-    await asyncio.gather(*tasks, return_exceptions=True)
+    await wait(tasks)
 
 
 @virtual
 async def test_late_renewal_counts_from_its_request_and_few_others_are_open(w):
     lease = await holding(w)
     w.most_active, w.faults = 0, {"a": [19.75, *["silent"] * 9], "b": "silent", "c": "silent"}
-    await asyncio.sleep(29.875)
+    await sleep(29.875)
     assert times(w, "Extend")[:6] == ["a@10", "b@12", "c@14", "a@18", "b@24", "c@27"]
     assert (lease.deadline, w.most_active) == (40, 3)
 
@@ -58,7 +57,7 @@ async def test_first_request_stays_open_when_its_hedge_fails(w, fault):
     lease = await holding(w)
     await w.acquire("other", ttl=30)
     w.faults = {"a": lambda _: 9 if loop_time() == 10 else fault, "b": fault, "c": fault}
-    await asyncio.sleep(19.5)
+    await sleep(19.5)
     assert lease.deadline == 40
 
 
@@ -66,13 +65,13 @@ async def test_first_request_stays_open_when_its_hedge_fails(w, fault):
 async def test_frozen_node_is_left_after_two_seconds_without_a_survey(w):
     await holding(w)
     w.faults = {"a": "silent"}
-    await asyncio.sleep(23)
+    await sleep(23)
     assert (times(w, "Extend"), w.greeted) == (["a@10", "b@12", "b@22"], [])
 
 
 @virtual
 async def test_only_the_next_node_is_greeted_which_is_a_random_one(w, monkeypatch):
-    lots = [0.1, 0.9, 0.5]
+    lots = [0, 0.1, 0.9, 0.5]  # the renewer's jitter, and the nodes
     monkeypatch.setattr(random, "random", lambda: lots.pop(0) if lots else 0)
     await holding(w)
     w.faults = {"a": "refused"}
@@ -84,7 +83,7 @@ async def test_only_the_next_node_is_greeted_which_is_a_random_one(w, monkeypatc
 async def test_dropped_request_to_the_only_node_is_sent_again_on_a_new_connection():
     await holding(w := World("dlm://a"))
     w.faults = {"a": ["silent"]}
-    await asyncio.sleep(13)
+    await sleep(13)
     assert (times(w, "Extend"), w.closed_idle) == (["a@10", "a@12"], ["a"])
 
 
@@ -92,7 +91,7 @@ async def test_dropped_request_to_the_only_node_is_sent_again_on_a_new_connectio
 async def test_dropped_request_is_sent_to_the_same_node_again_if_the_others_refuse_it():
     await holding(w := World("dlm://a,b"))
     w.faults = {"a": ["silent"], "b": "refused"}
-    await asyncio.sleep(13)
+    await sleep(13)
     assert times(w, "Extend") == ["a@10", "b@12", "a@12.05"]
 
 
@@ -115,10 +114,10 @@ async def test_node_that_has_joined_another_cluster_is_refused(w):
 @virtual
 async def test_nearly_expired_lease_does_not_end_its_batch_and_is_left_out_of_later_hedges(w):
     long = await holding(w)
-    await asyncio.sleep(9)
+    await sleep(9)
     await w.acquire("short", ttl=3)
     w.faults = {"a": [15, *["silent"] * 9], "b": "silent", "c": "silent"}
-    await asyncio.sleep(16.5)
+    await sleep(16.5)
     assert (len(w.calls[1].body["locks"]), long.deadline, w.losses) == (2, 40, [(12, "short", "expired")])
     assert {call.body["key"] for call in w.calls if call.time > 12} == {"k"}
 
@@ -129,18 +128,18 @@ async def test_jitter_of_renewals_is_drawn_once_for_each_batch(w, monkeypatch):
         await w.acquire(key, ttl=30)
     draws = [0.5, 0.2]
     monkeypatch.setattr(random, "random", lambda: draws.pop(0) if draws else 0)
-    await asyncio.sleep(30)
+    await sleep(30)
     assert times(w, "Extend")[3:] == ["a@10", "a@18.75", "a@28.25"]
 
 
 @pytest.mark.parametrize("step", [1.5, 4])
 @virtual
 async def test_stalled_program_acquires_renews_and_releases_on_one_node(w, step):
-    asyncio.get_running_loop().step = step
+    get_running_loop().step = step
     w.fail_all(step + 0.1)  # a request takes two steps
     lease = await w.acquire(ttl=30, wait=0)
     assert not w.hurried[0]
-    await asyncio.sleep(100)
+    await sleep(100)
     assert await w.session.finish(lease) is None
     assert ({call.node for call in w.calls}, len(w.greeted), w.holders, w.hurried[-1]) == ({"a"}, 3, {}, True)
 
@@ -148,17 +147,17 @@ async def test_stalled_program_acquires_renews_and_releases_on_one_node(w, step)
 @virtual
 async def test_stalled_program_still_leaves_a_frozen_node_before_the_deadline(w):
     lease = await holding(w)
-    asyncio.get_running_loop().step, w.faults = 2.5, {"a": "silent"}
-    await asyncio.sleep(30)
+    get_running_loop().step, w.faults = 2.5, {"a": "silent"}
+    await sleep(30)
     assert (times(w, "Extend")[:2], lease.loss()) == (["a@10", "b@20"], None)
 
 
 @virtual
 async def test_polls_of_a_stalled_program_wait_for_a_renewal(w):
     await holding(w)
-    waiter = asyncio.create_task(w.acquire())
-    asyncio.get_running_loop().step, w.faults = 2.5, {("a", "Extend"): [7]}
-    await asyncio.sleep(20)
+    waiter = Task(w.acquire())
+    get_running_loop().step, w.faults = 2.5, {("a", "Extend"): [7]}
+    await sleep(20)
     assert [time for time, _, _ in w.log("Acquire") if 10 < time < 20] == [17.5]
     await abandon(w, [waiter])
 
@@ -169,7 +168,7 @@ async def test_free_key_is_granted_and_kept_without_hedges_when_responses_are_sl
     w.fail_all(delay)
     lease = await w.acquire(ttl=30, wait=0)
     assert loop_time() == 3 * delay
-    await asyncio.sleep(100)
+    await sleep(100)
     assert await w.session.finish(lease) is None
     assert ({call.node for call in w.calls}, w.holders) == ({"a"}, {})
 
@@ -179,7 +178,7 @@ async def test_free_key_is_granted_and_kept_without_hedges_when_responses_are_sl
 async def test_waiter_keeps_its_ticket_and_gets_the_lock_when_responses_are_slow(w, delay):
     w.holders["k"] = "other", "1"
     w.fail_all(delay)
-    asyncio.get_running_loop().call_at(60, w.holders.clear)
+    get_running_loop().call_at(60, w.holders.clear)
     assert (await w.acquire(ttl=30)).remaining() > 0
     assert all(delay < b[0] - a[0] < 7.5 for a, b in itertools.pairwise(w.log("Acquire")))
 
@@ -196,8 +195,8 @@ async def test_grant_that_lapses_before_its_confirmation_is_requested_with_its_w
 async def test_silent_nodes_fail_a_try_after_ten_seconds_with_few_hedges_in_all(w):
     await holding(w)
     w.faults = {(node, "Acquire"): "silent" for node in "abc"}
-    tries = [asyncio.create_task(w.acquire(str(i), wait=0)) for i in range(100)]
-    await asyncio.sleep(5)
+    tries = [Task(w.acquire(str(i), wait=0)) for i in range(100)]
+    await sleep(5)
     assert w.active == 32 + 8 + 8
     with pytest.raises(dlm.UnavailableError, match="no response within 10s") as caught:
         await tries[0]
@@ -242,7 +241,7 @@ async def test_try_and_read_fail_at_once_if_the_pause_is_too_long(w, throttle):
 async def test_no_pause_outlasts_a_lock(w, throttle):
     lease = await holding(w)
     w.fail_all(throttle(600))
-    await asyncio.sleep(31)
+    await sleep(31)
     assert times(w, "Extend")[:3] == ["a@10", "a@20", "a@25"]
     assert "busy" in str(lease.loss())
 
@@ -256,7 +255,7 @@ async def test_no_pause_outlasts_a_ticket_a_wait_or_the_use_of_a_release(w, thro
         await w.acquire(wait=6)
     assert times(w, "Acquire") == ["a@0", "a@0.001", "a@3.7505", "a@5.62525", "a@6"]
     await w.session.finish(lease)
-    await asyncio.sleep(11)
+    await sleep(11)
     assert times(w, "Release") == ["a@7", "a@22"]
 
 
@@ -272,8 +271,8 @@ async def test_proxys_503_with_a_date_pauses_only_when_no_other_node_is_left(w, 
 @virtual
 async def test_few_of_600_waiters_make_long_polls_and_all_keep_their_tickets(w, keys, long_polls):
     w.holders = {str(i): ("other", "1") for i in range(keys)}
-    waiters = [asyncio.create_task(w.acquire(str(i % keys))) for i in range(600)]
-    await asyncio.sleep(7.5)
+    waiters = [Task(w.acquire(str(i % keys))) for i in range(600)]
+    await sleep(7.5)
     assert w.active == long_polls
     assert len({call.body["requestId"] for call in w.calls if call.time > 1}) == 600
     await abandon(w, waiters)
@@ -282,10 +281,10 @@ async def test_few_of_600_waiters_make_long_polls_and_all_keep_their_tickets(w, 
 @virtual
 async def test_waiter_that_has_lost_its_place_gives_up_its_long_polls(w):
     w.holders["k"] = "other", "1"
-    waiters = [asyncio.create_task(w.acquire(label=str(i))) for i in range(33)]
-    await asyncio.sleep(1)
+    waiters = [Task(w.acquire(label=str(i))) for i in range(33)]
+    await sleep(1)
     w.positions["0"] = 99
-    await asyncio.sleep(8)
+    await sleep(8)
     polling = {call.body["label"] for call in w.calls if call.time > 5 and call.body["wait"] == "2.000s"}
     assert polling == {str(i) for i in range(1, 33)}
     await abandon(w, waiters)
@@ -294,10 +293,10 @@ async def test_waiter_that_has_lost_its_place_gives_up_its_long_polls(w):
 @virtual
 async def test_renewals_and_releases_do_not_queue_behind_acquisitions_or_reads(w):
     lease = await holding(w)
-    await asyncio.sleep(9)
+    await sleep(9)
     w.faults = {("a", "Acquire"): "silent", ("a", "Get"): "silent"}
-    calls = [asyncio.create_task(call) for i in range(200) for call in (w.acquire(str(i)), w.session.get("k"))]
-    await asyncio.sleep(1.5)
+    calls = [Task(call) for i in range(200) for call in (w.acquire(str(i)), w.session.get("k"))]
+    await sleep(1.5)
     await w.session.finish(lease)
     assert (w.active, times(w, "Extend"), times(w, "Release")) == (32 + 16, ["a@10"], ["a@10.5"])
     await abandon(w, calls)

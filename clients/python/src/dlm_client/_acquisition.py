@@ -1,6 +1,8 @@
 """Waits for one grant."""
 
-import asyncio
+# Evaluating a generic annotation imports a module, which fails while the interpreter shuts down.
+from __future__ import annotations
+
 import math
 from weakref import WeakValueDictionary
 
@@ -17,9 +19,11 @@ from ._errors import (
 )
 from ._http import Node
 from ._lease import Lease
-from ._nodes import RETRY_TIME, Nodes, Tasks, warn
+from ._loop import CancelledError, Event, Future, Semaphore, Tasks, loop_time, sleep, wait
+from ._nodes import RETRY_TIME, Nodes
 from ._race import Call, Race, Request, Window
-from ._running import RunningClock, loop_time
+from ._running import RunningClock
+from ._threads import warn
 from ._ticket import Ticket
 
 _LONG_POLL = 2.0
@@ -39,23 +43,23 @@ class Lanes:
         self._running, self._renewals = running, renewals
         self.arrivals, self.confirmations = Window(32), Window(_MAX_LONG_POLLS)
         self.short_polls, self.long_polls = Window(16), Window(_MAX_LONG_POLLS)
-        self._turn = asyncio.Lock()
-        self._slots = asyncio.Semaphore(_MAX_LONG_POLLS)
-        self._slots_by_key: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
+        self._turn = Semaphore(1)
+        self._slots = Semaphore(_MAX_LONG_POLLS)
+        self._slots_by_key: WeakValueDictionary[str, Semaphore] = WeakValueDictionary()
 
     async def take_turn(self) -> None:
         """Start polls one at a time. That keeps each pass of a busy loop short, and a renewal needs several passes."""
         async with self._turn:
-            await asyncio.sleep(0)
+            await sleep(0)
             # In a stalled program each system call can cost seconds, so renewals go first.
             while self._running.stalling and self._renewals:
-                await asyncio.wait(self._renewals, timeout=1)
+                await wait(self._renewals, timeout=1)
 
-    async def hold_slot(self, key: str, admitted: asyncio.Future[None]) -> None:
+    async def hold_slot(self, key: str, admitted: Event) -> None:
         """Admit the oldest waiters to long polls, until this is cancelled. The others make short polls."""
-        async with self._slots_by_key.setdefault(key, asyncio.Semaphore(_MAX_LONG_POLLS_PER_KEY)), self._slots:
-            admitted.set_result(None)
-            await asyncio.Future()
+        async with self._slots_by_key.setdefault(key, Semaphore(_MAX_LONG_POLLS_PER_KEY)), self._slots:
+            admitted.set()
+            await Future()
 
 
 class Acquisition:
@@ -66,7 +70,7 @@ class Acquisition:
         self._end = loop_time() + lease.claim.wait
         self._ticket, self._window = Ticket(), lanes.arrivals
         self._slot = Tasks()  # holds the place in the line for long polls
-        self._admitted: asyncio.Future[None] | None = None
+        self._admitted: Event | None = None
         self._position = 0
         self._cluster = ""  # the one in which it waits
         self._wait_ends = 0.0  # when the wait of the latest call ends at the daemon, at the earliest
@@ -91,7 +95,7 @@ class Acquisition:
                     if loop_time() >= self._end or not claim.election:
                         raise
                     warn("still campaigning for %r: %s", claim.key, error)
-                    await asyncio.sleep(min(_LONG_POLL, self._end - loop_time(), self._ticket.max_pause(loop_time())))
+                    await sleep(min(_LONG_POLL, self._end - loop_time(), self._ticket.max_pause(loop_time())))
             raise UnavailableError(f"each grant of {claim.key!r} expired before it arrived; raise the ttl")
         finally:
             self._slot.cancel()
@@ -108,12 +112,12 @@ class Acquisition:
         # A waiter that has lost its place leaves its long polls to those that are now ahead of it.
         if not self._admitted or held.position > self._position + _MAX_LONG_POLLS_PER_KEY:
             self._slot.cancel()
-            self._admitted = asyncio.get_running_loop().create_future()
+            self._admitted = Event()
             self._slot.start(self._lanes.hold_slot(self._claim.key, self._admitted))
         self._position = held.position
         if not self._admitted.done():
             pause = min(max(held.position, 1), self._ticket.poll_time(now), self._end - now)
-            await asyncio.wait([self._admitted], timeout=pause)
+            await wait([self._admitted], timeout=pause)
         self._window = self._lanes.long_polls if self._admitted.done() else self._lanes.short_polls
 
     async def _attempt(self) -> bool:
@@ -170,7 +174,7 @@ class Acquisition:
     def _prepare(self, hedge: bool) -> Request[_Grant]:
         lease, claim, now = self._lease, self._claim, loop_time()
         if not lease.remaining():  # its id may have been withdrawn
-            raise asyncio.CancelledError
+            raise CancelledError
         # A hedge shows at once whether its node works.
         long = self._window is self._lanes.long_polls and not hedge
         longest = min(_LONG_POLL, self._end - now, self._ticket.poll_time(now)) if long else 0

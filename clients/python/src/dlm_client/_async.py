@@ -1,14 +1,12 @@
 """The asyncio API."""
 
 import asyncio
-import weakref
 from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
-from types import TracebackType
 from typing import Self, TypeVar
 
-from ._base import BaseBlock, BaseClient, BaseLock, note_loss
+from ._base import BaseBlock, BaseClient, BaseLock, note_loss, watched_exit
 from ._errors import LostError
 from ._lease import Lease
 from ._protocol import Claim, KeyInfo, Leader, leader
@@ -55,17 +53,44 @@ class AsyncLock(BaseLock):
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._task: asyncio.Task[object] | None = None  # the one in the block
-        self._cancelled = False
+        self._cancelling = 0  # the task's count of cancellations when it entered the block
+        self._cancelled: asyncio.Task[object] | None = None  # that task, once a loss has cancelled it
         self._lease.on_loss = partial(_call_soon, self._loop, self._watch)
+
+    async def __aenter__(self) -> Self:
+        """Make the rest of the hold a block, as in `async with await client.acquire(key):`."""
+        try:
+            self.check()
+            task = _current_task()
+        except BaseException as error:
+            note_loss(error, await self._leave())
+            raise
+        self._task, self._cancelling = task, task.cancelling()
+        return self
+
+    async def __aexit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
+        # As in asyncio.timeout: a cancellation is ours only if nobody else has requested one.
+        only_ours = self._cancelled and self._cancelled.uncancel() <= self._cancelling
+        self._cancelled = None
+        loss = await self._leave()
+        if loss and (error is None or (only_ours and isinstance(error, asyncio.CancelledError))):
+            raise loss from error
+        if error:
+            note_loss(error, loss)
 
     async def release(self) -> None:
         """Release the lock, and raise LostError if it was lost. It can be called again."""
         if loss := await self._leave():
             raise loss
 
-    async def _enter(self) -> None:
-        await _result(self._acquire())
-        self._watch()
+    async def _take(self) -> Self:
+        try:
+            await _result(self._acquire())
+            self._watch()
+            return self
+        except BaseException:
+            await self._leave()
+            raise
 
     async def _leave(self) -> LostError | None:
         self._task, finished = None, self._finish()
@@ -80,44 +105,27 @@ class AsyncLock(BaseLock):
             self._timer = self._loop.call_later(remaining, self._watch)
         elif self.lost.is_set():
             self.lost.set()
-            if self._task and not self._cancelled:
-                self._cancelled = self._task.cancel()
+            if self._task and not self._cancelled and self._task.cancel():
+                self._cancelled = self._task
 
 
-@asynccontextmanager
-async def _hold(runner: Runner, claim: Claim, manager: Callable[[], object]) -> AsyncIterator[AsyncLock]:
+def _current_task() -> asyncio.Task[object]:
     if (task := asyncio.current_task()) is None:
         raise RuntimeError("a lock's block must run in a task")
-    lock, cancelling = AsyncLock(runner, claim, task), task.cancelling()
-    lock._lease.manager = manager
-    try:
-        await lock._enter()
-        lock.check()
-        lock._task = task
-        try:
-            yield lock
-        finally:
-            # As in asyncio.timeout: a cancellation is ours only if nobody else has requested one.
-            only_ours = lock._cancelled and task.uncancel() <= cancelling
-    except BaseException as error:
-        loss = await lock._leave()
-        if loss and lock._cancelled and only_ours and isinstance(error, asyncio.CancelledError):
-            raise loss from error
-        note_loss(error, loss)
-        raise
-    await lock.release()
+    return task
 
 
 class _Block(BaseBlock):
     async def __aenter__(self) -> AsyncLock:
         self._check_unused()
-        self._hold = _hold(self._runner, self._claim, weakref.ref(self))
-        return await self._hold.__aenter__()
+        self._lock = AsyncLock(self._runner, self._claim, _current_task())
+        self._watch_statement(self._lock)
+        await self._lock._take()
+        return await self._lock.__aenter__()
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        await self._hold.__aexit__(kind, error, traceback)
+    @watched_exit
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        await self._lock.__aexit__(kind, error, traceback)
 
 
 class AsyncClient(BaseClient):
@@ -156,13 +164,7 @@ class AsyncClient(BaseClient):
         label: str = "",
     ) -> AsyncLock:
         """Like `lock`, but the caller calls `AsyncLock.release`, and a loss cancels no task."""
-        lock = AsyncLock(self._runner, self._claim(key, ttl, wait, shared, permits, label), None)
-        try:
-            await lock._enter()
-            return lock
-        except BaseException:
-            await lock._leave()
-            raise
+        return await AsyncLock(self._runner, self._claim(key, ttl, wait, shared, permits, label), None)._take()
 
     def lead(
         self, key: str, node_id: str, *, ttl: float = 15, wait: float | None = None

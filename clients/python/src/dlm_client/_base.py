@@ -2,6 +2,10 @@
 
 import itertools
 import math
+import weakref
+from collections.abc import Callable
+from types import MethodType
+from typing import Any, TypeVar, cast
 
 from . import _config
 from ._errors import LostError
@@ -9,6 +13,8 @@ from ._http import Http
 from ._lease import Lease, now
 from ._protocol import Claim
 from ._runner import Job, Runner
+
+F = TypeVar("F", bound=Callable[..., object])
 
 
 class BaseClient:
@@ -83,10 +89,37 @@ class BaseBlock:
 
     def __init__(self, runner: Runner, claim: Claim) -> None:
         self._runner, self._claim, self._entries = runner, claim, itertools.count()
+        self._exit: Callable[[], object] = lambda: None  # a weak reference; see `watched_exit`
+
+    def _watch_statement(self, lock: BaseLock) -> None:
+        """End the lock with the `with` statement that is entering the block. A direct call has no such end."""
+        if self._exit():
+            lock._lease.manager = self._exit
 
     def _check_unused(self) -> None:
         if next(self._entries):
             raise RuntimeError("the result of lock() or lead() can be entered only once; call it again")
+
+
+class _WatchedExit:
+    def __init__(self, method: Callable[..., object]) -> None:
+        self._method = method
+
+    def __get__(self, block: BaseBlock | None, _: type[Any] | None = None) -> Callable[..., object]:
+        if block is None:
+            return self._method
+        bound = MethodType(self._method, block)
+        block._exit = weakref.ref(bound)
+        return bound
+
+
+def watched_exit(method: F) -> F:
+    """Decorate a block's `__exit__`, so that the end of a `with` statement is noticed even if that is not called.
+
+    Ctrl-C can come just before `__exit__`, and the lock would then be renewed for ever. But the statement looks the
+    method up before it calls `__enter__`, and keeps it until its end. So the bound method lives exactly that long.
+    """
+    return cast(F, _WatchedExit(method))
 
 
 def note_loss(error: BaseException, loss: LostError | None) -> None:

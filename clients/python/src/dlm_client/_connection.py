@@ -1,64 +1,132 @@
-"""One HTTP/1.1 connection.
+"""One TCP connection, with or without TLS.
 
 It makes few system calls. Each gives up the GIL, and a program that is in a long C call keeps it for seconds.
 """
 
-import asyncio
+import _socket
+import os
+import socket
+import ssl
+from contextlib import suppress
 from typing import cast
 
-import h11
+from ._loop import Event, get_running_loop
+from ._poller import READ, WRITE, SocketLoop
 
-from ._protocol import Response
+_READ_SIZE = 65536
 
 
-class Connection(asyncio.Protocol):
-    def __init__(self) -> None:
-        self._parser = h11.Connection(h11.CLIENT)
-        self._changed = asyncio.Event()  # something has arrived that the parser has not seen
-        self._end: Exception | None = None
+class Connection:
+    """It reads all the time, and so notices a close while it is idle. Its methods raise OSError if it fails."""
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)
-
-    def data_received(self, data: bytes) -> None:
-        self._parser.receive_data(data)
-        self._changed.set()
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        self._end = exc or ConnectionError("the connection was closed")
-        self._parser.receive_data(b"")
-        self._changed.set()
+    def __init__(self, address: str, port: int) -> None:
+        self.received = bytearray()  # decrypted; the reader removes what it has used
+        self.closed_by_peer = False  # in an orderly way
+        self._loop, self._peer = cast(SocketLoop, get_running_loop()), (address, port)
+        self._socket = _socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
+        self._unsent = b""
+        self._connected = False
+        self._end: OSError | None = None
+        self._changed: Event | None = None  # what the reader waits for
+        self._tls: ssl.SSLObject | None = None
 
     @property
-    def reusable(self) -> bool:
-        idle = self._parser.our_state is h11.IDLE and not self._parser.trailing_data[0]
-        return idle and not self._transport.is_closing() and not self._end
+    def idle(self) -> bool:
+        return not (self._end or self.received or self._unsent)
+
+    async def open(self, context: ssl.SSLContext | None, name: str) -> None:
+        self._loop.watch(self._socket, WRITE, self._on_ready)
+        self._socket.setblocking(False)
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        with suppress(BlockingIOError):
+            self._socket.connect(self._peer)
+        while not self._connected:
+            await self.change()
+        if context:
+            await self._shake_hands(context, name)
+
+    async def _shake_hands(self, context: ssl.SSLContext, name: str) -> None:
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=name)
+        while True:
+            self._incoming.write(self.received)
+            self.received.clear()
+            try:
+                tls.do_handshake()
+                break
+            except ssl.SSLWantReadError:
+                self._send(self._outgoing.read())
+            await self.change()
+        self._tls = tls  # the last message of the handshake is sent with the first request
+
+    def write(self, data: bytes) -> None:
+        if self._tls:
+            self._tls.write(data)
+            data = self._outgoing.read()
+        self._send(data)
+
+    async def change(self) -> None:
+        """Wait until something may have arrived. Raise if nothing more can."""
+        if self._end:
+            raise self._end
+        self._changed = Event()
+        await self._changed
 
     def close(self) -> None:
-        self._transport.abort()
+        self._end = self._end or ConnectionError("the connection was closed")
+        self._loop.close_socket(self._socket)
 
-    async def post(self, path: str, headers: list[tuple[str, str]], content: bytes) -> Response:
-        """Raise OSError or h11.ProtocolError if the connection fails."""
-        head = h11.Request(method="POST", target=path, headers=[*headers, ("Content-Length", str(len(content)))])
-        parts = self._parser.send(head), self._parser.send(h11.Data(content)), self._parser.send(h11.EndOfMessage())
-        self._transport.write(b"".join(parts))
-        status, retry_after, chunks = 0, b"", list[bytes]()
-        while not isinstance(event := await self._next_event(), h11.EndOfMessage):
-            if isinstance(event, h11.Response):
-                status, retry_after = event.status_code, dict(event.headers).get(b"retry-after", b"")
-            elif isinstance(event, h11.Data):
-                chunks.append(event.data)
-        if self._parser.our_state is h11.DONE and self._parser.their_state is h11.DONE:
-            self._parser.start_next_cycle()
-        return Response(status, b"".join(chunks), retry_after.decode("latin-1"))
+    def _send(self, data: bytes) -> None:
+        if self._end:
+            raise self._end
+        self._unsent += data
+        if self._unsent:
+            with suppress(BlockingIOError):
+                self._unsent = self._unsent[self._socket.send(self._unsent) :]
+        self._loop.watch(self._socket, READ | WRITE if self._unsent else READ, self._on_ready)
 
-    async def _next_event(self) -> h11.Event:
-        while True:
-            self._changed.clear()
-            try:
-                event = self._parser.next_event()
-            except h11.RemoteProtocolError as error:
-                raise self._end or error from None
-            if isinstance(event, h11.Event):
-                return event
-            await self._changed.wait()
+    def _on_ready(self) -> None:
+        if self._end:  # it was closed after the poll
+            return
+        try:
+            if not self._connected:
+                self._finish_connecting()
+            else:
+                self._receive()
+            if self._unsent:
+                self._send(b"")
+        except OSError as error:
+            self._end = error
+            self.close()
+        if self._changed:
+            self._changed.set()
+
+    def _finish_connecting(self) -> None:
+        if code := self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+            raise OSError(code, os.strerror(code))
+        self._connected = True
+        self._loop.watch(self._socket, READ, self._on_ready)
+
+    def _receive(self) -> None:
+        try:
+            data = self._socket.recv(_READ_SIZE)
+        except BlockingIOError:
+            return
+        if data and not self._tls:
+            self.received += data
+            return
+        if data and self._tls:
+            self._incoming.write(data)
+            if self._decrypt(self._tls):
+                return
+        self.closed_by_peer = True
+        raise ConnectionResetError("the connection was closed")
+
+    def _decrypt(self, tls: ssl.SSLObject) -> bool:
+        """Return false if the peer has ended the TLS session."""
+        with suppress(ssl.SSLWantReadError):
+            while self._incoming.pending or tls.pending():
+                if not (data := tls.read(_READ_SIZE)):
+                    return False
+                self.received += data
+        return True

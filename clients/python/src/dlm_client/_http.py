@@ -1,27 +1,25 @@
 """Resolves hosts and sends single HTTP requests. It never retries, redirects or uses a proxy."""
 
-import asyncio
 import ipaddress
 import json
 import socket
 import ssl
-import threading
 from collections.abc import Callable
-from concurrent.futures import Future
 from contextlib import suppress
-from typing import NamedTuple, Protocol
-
-import h11
+from functools import partial
+from typing import NamedTuple, Protocol, cast
 
 from ._config import Config, Endpoint
 from ._connection import Connection
 from ._errors import UnavailableError, UnsupportedError
+from ._loop import Future, get_running_loop, loop_time
+from ._poller import SocketLoop
 from ._protocol import Body, Response
-from ._running import loop_time
+from ._response import read_response
+from ._threads import original, start_thread
 
 _MAX_IDLE = 192  # above the session's number of concurrent requests, or a crowd of waiters would keep reconnecting
 _MAX_IDLE_TIME = 30.0  # less than a NAT gateway or a proxy is likely to allow
-_HANDSHAKE_TIME = 86400.0  # asyncio needs a limit, and would count a stall of the program against it
 
 
 class Node(NamedTuple):
@@ -59,20 +57,21 @@ class Http:
     async def resolve(self, endpoint: Endpoint) -> list[Node]:
         with suppress(ValueError):
             return [Node(str(ipaddress.IPv4Address(endpoint.host)), endpoint.port, endpoint.host)]
+        loop = cast(SocketLoop, get_running_loop())
         result: Future[list[Node]] = Future()
-        result.set_running_or_notify_cancel()
 
         def look_up() -> None:
             try:
-                result.set_result(_look_up(endpoint))
-            except ImportError:
-                result.set_exception(UnsupportedError("an SRV name needs dnspython; install dlm-client[srv]"))
+                settle = partial(result.set_result, _look_up(endpoint))
             except Exception as error:
-                result.set_exception(UnavailableError(f"cannot resolve {endpoint.host}: {error}", not_applied=True))
+                settle = partial(result.set_exception, _lookup_error(endpoint, error))
+            loop.call_soon_threadsafe(settle)
 
-        # An executor would refuse work once the main thread has returned, and a hung lookup would delay the exit.
-        threading.Thread(target=look_up, name="dlm-resolver", daemon=True).start()
-        return await asyncio.wrap_future(result)
+        try:
+            start_thread("dlm-resolver", look_up)
+        except RuntimeError:  # as while the interpreter shuts down
+            look_up()
+        return await result
 
     async def post(self, node: Node, method: str, body: Body, on_sent: Callable[[], None], hurry: bool) -> Response:
         """Send a request. It has no timeout; a cancellation closes its connection.
@@ -97,49 +96,51 @@ class Http:
         token: str,
         context: ssl.SSLContext | None,
     ) -> Response:
-        headers = [("Host", str(node._replace(address=node.name))), ("Content-Type", "application/json")]
-        if token:
-            headers.append(("Authorization", f"Bearer {token}"))
-        connection = None
+        content = json.dumps(body)  # ASCII
+        authorization = f"Authorization: Bearer {token}\r\n" if token else ""
+        request = (
+            f"POST {self._config.path}/dlm.v1.{method} HTTP/1.1\r\nHost: {Node(node.name, node.port, '')}\r\n"
+            f"{authorization}Content-Type: application/json\r\nContent-Length: {len(content)}\r\n\r\n{content}"
+        )
+        connection, reusable = None, False
         try:
             connection = self._take(node, context) or await self._connect(node, context)
             on_sent()
-            return await connection.post(f"{self._config.path}/dlm.v1.{method}", headers, json.dumps(body).encode())
-        except (h11.ProtocolError, OSError, ValueError) as error:
+            connection.write(request.encode())
+            response, reusable = await read_response(connection)
+            return response
+        except (OSError, ValueError) as error:
             self._credentials = None
             self.close_idle(node)  # they may be just as dead
-            message = str(error) or "the connection was closed"
+            message = str(error)
             if context and not connection and isinstance(error, ConnectionResetError):
                 message += " during the TLS handshake; the node is busy, or at max-connections"
             raise UnavailableError(message, not_applied=not connection) from None
         finally:
-            if connection:
+            if connection and reusable and connection.idle:
                 self._keep(_Idle(node, context, connection, loop_time()))
+            elif connection:
+                connection.close()
 
     async def _connect(self, node: Node, context: ssl.SSLContext | None) -> Connection:
-        _, connection = await asyncio.get_running_loop().create_connection(
-            Connection,
-            node.address,
-            node.port,
-            ssl=context,
-            server_hostname=(self._config.server_name or node.name) if context else None,
-            ssl_handshake_timeout=_HANDSHAKE_TIME if context else None,
-        )
+        connection = Connection(node.address, node.port)
+        try:
+            await connection.open(context, self._config.server_name or node.name)
+        except BaseException:
+            connection.close()
+            raise
         return connection
 
     def _take(self, node: Node, context: ssl.SSLContext | None) -> Connection | None:
         for i in reversed(range(len(self._idle))):
             if self._idle[i][:2] == (node, context):
                 idle = self._idle.pop(i)
-                if idle.connection.reusable and loop_time() < idle.since + _MAX_IDLE_TIME:
+                if idle.connection.idle and loop_time() < idle.since + _MAX_IDLE_TIME:
                     return idle.connection
                 idle.connection.close()
         return None
 
     def _keep(self, idle: _Idle) -> None:
-        if not idle.connection.reusable:
-            idle.connection.close()
-            return
         self._idle.append(idle)
         if len(self._idle) > _MAX_IDLE:
             self._idle.pop(0).connection.close()
@@ -148,6 +149,12 @@ class Http:
         for idle in [idle for idle in self._idle if node in (None, idle.node)]:
             self._idle.remove(idle)
             idle.connection.close()
+
+
+def _lookup_error(endpoint: Endpoint, error: Exception) -> Exception:
+    if isinstance(error, ImportError):
+        return UnsupportedError("an SRV name needs dnspython; install dlm-client[srv]")
+    return UnavailableError(f"cannot resolve {endpoint.host}: {error}", not_applied=True)
 
 
 def _look_up(endpoint: Endpoint) -> list[Node]:
@@ -162,7 +169,7 @@ def _look_up(endpoint: Endpoint) -> list[Node]:
     nodes, failure = list[Node](), OSError("no DNS records")
     for host, port in hosts:
         try:
-            addresses = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+            addresses = original("socket", "getaddrinfo")(host, port, type=socket.SOCK_STREAM)
             nodes += [Node(str(address[4][0]), port, name.rstrip(".")) for address in addresses]
         except OSError as error:
             failure = error

@@ -56,7 +56,7 @@ class Lease:
         self.failure = ""  # of the latest renewal
         self.release_failure = ""  # of the latest attempt to release or withdraw it
         self.on_loss: Callable[[], object] = lambda: None
-        # A weak reference to the context manager, because an interrupt can keep its `__exit__` from running.
+        # Returns None once a `with` statement has ended, even if an interrupt has kept its `__exit__` from running.
         self.manager: Callable[[], object] = lambda: True
         self._clock, self._pid = clock, os.getpid()
         self._ends: list[LossReason] = []  # the first one counts

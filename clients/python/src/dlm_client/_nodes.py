@@ -1,12 +1,9 @@
 """Finds the nodes of a URL and fails over between them."""
 
-import asyncio
 import itertools
-import logging
 import math
 import random
-import threading
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TypeVar
 
@@ -15,11 +12,12 @@ from ._config import Config, Endpoint
 from ._errors import DlmError, InvalidError, RateLimitedError, UnavailableError
 from ._http import Node, Transport
 from ._lease import backoff, spread
-from ._running import RunningClock, loop_time
+from ._loop import Event, Tasks, loop_time, sleep, wait
+from ._running import RunningClock
+from ._threads import warn
 
 T = TypeVar("T")
 
-_log = logging.getLogger("dlm_client")
 
 RETRY_TIME = 10.0  # how long a new call tolerates an outage
 _SURVEY_GRACE = 0.25  # how long the first call waits for other nodes once one has responded
@@ -29,26 +27,6 @@ _MAX_SLOWNESS = 5.0  # the longest response time to which the timeouts adapt
 
 class SilenceError(UnavailableError):
     """No node responded for a whole timeout."""
-
-
-def warn(message: str, *args: object) -> None:
-    """Log on another thread, because a handler can block, or an interrupted caller can have left it locked."""
-    with suppress(RuntimeError):  # no thread can be started
-        threading.Thread(target=_log.warning, args=(message, *args), name="dlm-log", daemon=True).start()
-
-
-class Tasks(set[asyncio.Task[object]]):
-    """The running tasks of one kind. The event loop alone would not keep them from being collected."""
-
-    def start(self, work: Coroutine[object, object, T]) -> asyncio.Task[T]:
-        task = asyncio.create_task(work)
-        self.add(task)
-        task.add_done_callback(self.discard)
-        return task
-
-    def cancel(self) -> None:
-        for task in self:
-            task.cancel()
 
 
 class Nodes:
@@ -65,7 +43,7 @@ class Nodes:
         self._sequence = itertools.count(1)
         self._clusters: dict[Node, str] = {}
         self._verified: set[Node] = set()  # they have been asked for their cluster since the last failure
-        self._ready = asyncio.Event()  # the first survey has ended
+        self._ready = Event()  # the first survey has ended
         self._surveyed = self._resolved = -math.inf
         self._surveying: set[Endpoint] = set()
         self._resolving: set[Endpoint] = set()
@@ -86,10 +64,10 @@ class Nodes:
 
     async def connect(self) -> None:
         """Wait for the first survey, after which there is a node to pick."""
-        if not self._ready.is_set() or not self._all():
+        if not self._ready.done() or not self._all():
             self._survey()
             timeout = self.timeout
-            if not await self.running.wait(self._ready, timeout):
+            if not await self.running.wait([self._ready], timeout):
                 self._ready.set()
                 raise SilenceError(f"no node responded within {timeout:.3g}s", not_applied=True)
         if not self._all():
@@ -126,8 +104,7 @@ class Nodes:
             self._verified.add(node)
             if len(self._by_cluster()) > 1:  # all of them may have been replaced
                 self._survey()
-                if self.surveys:
-                    await asyncio.wait(self.surveys)
+                await wait(self.surveys)
         if len(clusters := self._by_cluster()) > 1:
             self._survey()
             raise InvalidError(f"{' and '.join(map(str, clusters.values()))} belong to different clusters")
@@ -140,7 +117,7 @@ class Nodes:
         """Resolve the hosts in the background, and ask each node for its cluster."""
         if loop_time() >= self._surveyed + _SURVEY_INTERVAL:
             self._surveyed = loop_time()
-            if not self._surveying and not self._ready.is_set():
+            if not self._surveying and not self._ready.done():
                 self.surveys.start(self._ask_again())
             for endpoint in [endpoint for endpoint in self._nodes if endpoint not in self._surveying]:
                 self._surveying.add(endpoint)
@@ -150,7 +127,7 @@ class Nodes:
         try:
             await self._resolve(endpoint)
             if len(self._nodes) > 1 or len(self._all()) > 1:
-                await asyncio.gather(*map(self._probe, self._nodes[endpoint]))
+                await wait([self.surveys.start(self._probe(node)) for node in self._nodes[endpoint]])
         finally:
             self._surveying.remove(endpoint)
             if not self._surveying:
@@ -159,7 +136,7 @@ class Nodes:
     async def _ask_again(self) -> None:
         """Repeat a request of the first survey while all nodes are silent, in case the network has dropped them."""
         for turn in itertools.count():
-            if await self.running.wait(self._ready, self.patience * (1 << turn)):
+            if await self.running.wait([self._ready], self.patience * (1 << turn)):
                 return
             if len(nodes := self._all()) > 1:
                 self.surveys.start(self._probe(nodes[turn % len(nodes)]))
@@ -177,10 +154,13 @@ class Nodes:
             self._rank.setdefault(node, next(self._sequence))  # a node is not preferred until it has responded
 
     async def _probe(self, node: Node) -> None:
-        with suppress(DlmError, TimeoutError):
-            async with self.running.timeout(2 * self.timeout):
-                merit = await self._greet(node)
-            if not self._ready.is_set():
+        greeting = self.surveys.start(self._greet(node))
+        if not await self.running.wait([greeting], 2 * self.timeout):
+            greeting.cancel()
+            return
+        with suppress(DlmError):
+            merit = greeting.result()
+            if not self._ready.done():
                 # The order is random, so that the clients of a failed node spread over the others.
                 self._rank[node] = random.random() - 1 - merit
                 self.running.timer(_SURVEY_GRACE, self._ready.set)
@@ -252,4 +232,4 @@ class Nodes:
                 if failures % (20 * count) == 10 * count:
                     warn("retrying: %s", error)
                 pause = backoff(failures // count, random.random()) if busy or failures % count == 0 else 0
-                await asyncio.sleep(min(max(pause, spread(asked, random.random())), longest, max(left, 0)))
+                await sleep(min(max(pause, spread(asked, random.random())), longest, max(left, 0)))

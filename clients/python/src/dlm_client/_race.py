@@ -1,6 +1,5 @@
 """Sends a call to one node, and to further ones while no response comes."""
 
-import asyncio
 import math
 import random
 from collections.abc import Awaitable, Callable, Iterable
@@ -11,9 +10,9 @@ from typing import Generic, TypeVar
 from ._errors import DlmError, RateLimitedError, UnauthenticatedError, UnavailableError
 from ._http import Node
 from ._lease import backoff, spread
+from ._loop import CancelledError, Future, Semaphore, Task, get_running_loop, loop_time
 from ._nodes import Nodes, SilenceError
 from ._protocol import Body, OldNodeError
-from ._running import loop_time
 
 T = TypeVar("T")
 
@@ -45,9 +44,9 @@ class Window:
     """Limits the calls of one kind that are in flight, and their hedges."""
 
     def __init__(self, size: int) -> None:
-        self.calls = asyncio.Semaphore(size)
+        self.calls = Semaphore(size)
         # Later hedges have their own limit, because all first ones may have gone to a second silent node.
-        self.first_hedges, self.later_hedges = asyncio.Semaphore(size // 4), asyncio.Semaphore(size // 4)
+        self.first_hedges, self.later_hedges = Semaphore(size // 4), Semaphore(size // 4)
 
 
 @dataclass(eq=False)
@@ -65,12 +64,12 @@ class Race(Generic[T]):
     def __init__(self, nodes: Nodes, window: Window, call: Call[T]) -> None:
         self.in_doubt = False  # the store may have applied a request other than the one that settled the call
         self._nodes, self._window, self._call = nodes, window, call
-        self._open: dict[_Attempt, asyncio.Task[None]] = {}  # the oldest first
+        self._open: dict[_Attempt, Task[None]] = {}  # the oldest first
         self._asked: list[Node] = []  # the node of each request so far
         self._failures = 0
         self._hedge_timers: list[Callable[[], None]] = []
         self._cancel_timeout: Callable[[], None] = lambda: None
-        self._result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        self._result: Future[T] = Future()
 
     async def run(self) -> T:
         await self._nodes.connect()  # before the window, so that all calls see a failed survey at once
@@ -92,7 +91,7 @@ class Race(Generic[T]):
         attempt = _Attempt(self._nodes.pick(self._asked))
         if any(other.node == attempt.node for other in self._open):
             self._nodes.close_idle(attempt.node)  # they may be as dead as the connection of the open request
-        self._open[attempt] = asyncio.create_task(self._attempt(attempt, len(self._asked)))
+        self._open[attempt] = Task(self._attempt(attempt, len(self._asked)))
         self._asked.append(attempt.node)
         self._await_response(0)
 
@@ -101,7 +100,7 @@ class Race(Generic[T]):
         try:
             async with hedges if index else nullcontext():
                 result = await self._send(attempt, hedge=index > 0)
-        except asyncio.CancelledError:
+        except CancelledError:
             if attempt in self._open:  # not by this race
                 self._result.cancel()
             raise
@@ -114,7 +113,7 @@ class Race(Generic[T]):
         if self._call.verify:
             await self._call.verify(attempt.node)
         if self._result.done():  # the caller has been cancelled, and may have withdrawn the request
-            raise asyncio.CancelledError
+            raise CancelledError
         request = self._call.prepare(hedge)
         if not hedge:
             self._set_timeout(request.wait)
@@ -169,7 +168,7 @@ class Race(Generic[T]):
         limit = self._call.max_pause(loop_time())
         self._hedge_timers = [self._nodes.running.timer(wait + min(delay, limit), self._start)]
         if self._call.renewal:
-            self._hedge_timers.append(asyncio.get_running_loop().call_later(limit, self._start).cancel)
+            self._hedge_timers.append(get_running_loop().call_later(limit, self._start).cancel)
 
     def _set_timeout(self, wait: float) -> None:
         timeout = self._nodes.timeout
@@ -188,8 +187,7 @@ class Race(Generic[T]):
         self._stop()
         if isinstance(error, UnavailableError) and self.in_doubt:
             error.not_applied = False
-        if not self._result.done():
-            self._result.set_exception(error)
+        self._result.set_exception(error)
 
     def _stop(self) -> None:
         for cancel in (*self._hedge_timers, self._cancel_timeout):

@@ -1,16 +1,14 @@
 """Renews leases in batches and reports their loss."""
 
-import asyncio
 import math
 import random
-from contextlib import suppress
 
 from . import _protocol as protocol
 from ._errors import DlmError, LostError
 from ._lease import Lease
-from ._nodes import Nodes, Tasks
+from ._loop import Event, Task, Tasks, get_running_loop, loop_time
+from ._nodes import Nodes
 from ._race import Call, Race, Request, Window
-from ._running import loop_time
 
 _BATCH = 64  # this many of the longest keys fit into a request
 _MAX_BATCHES = 128  # in flight
@@ -23,28 +21,28 @@ class Renewer:
     def __init__(self, nodes: Nodes) -> None:
         self._nodes, self._window = nodes, Window(_MAX_BATCHES)
         self.requests, self._keepers = Tasks(), Tasks()
-        self.leases: dict[Lease, asyncio.Event] = {}
+        self.leases: dict[Lease, Event] = {}
         # For a lease that is being renewed: the leases of its batch that have not ended, and the batch's task.
-        self._renewing: dict[Lease, tuple[list[Lease], asyncio.Task[None]]] = {}
+        self._renewing: dict[Lease, tuple[list[Lease], Task[None]]] = {}
         # All leases share the jitter. Otherwise the earliest of many would always pull the batch along.
         self._jitter = random.random()
 
     def add(self, lease: Lease) -> None:
         lease.bring_forward(self._jitter)
-        self.leases[lease] = asyncio.Event()
-        self._keepers.start(self._keep(lease, self.leases[lease]))
+        self.leases[lease] = Event()
+        self._keepers.start(self._keep(lease))
 
-    async def _keep(self, lease: Lease, changed: asyncio.Event) -> None:
+    async def _keep(self, lease: Lease) -> None:
         """Renew a lease until it ends. This never waits for a request, so a loss is reported on time."""
         try:
             with self._nodes.running.watching():
                 while lease.remaining() > 0:
                     if lease.renew_at <= loop_time():
                         self._renew_due()
-                    changed.clear()
-                    with suppress(TimeoutError):
-                        async with asyncio.timeout_at(min(lease.renew_at, lease.deadline)):
-                            await changed.wait()
+                    changed = self.leases[lease] = Event()
+                    timer = get_running_loop().call_at(min(lease.renew_at, lease.deadline), changed.set)
+                    await changed
+                    timer.cancel()
         finally:
             del self.leases[lease]
             self._leave_batch(lease)

@@ -4,109 +4,93 @@ A signal handler can raise anywhere in a caller's thread, and leave a mutex lock
 none with callers: it uses no concurrent.futures.Future, threading.Condition or logging handler of theirs.
 """
 
-import asyncio
 import contextvars
 import os
-import selectors
-import socket
 import sys
 import threading
-import time
-import weakref
 from collections import deque
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
+from contextlib import closing, suppress
+from functools import partial
 from typing import Any, Generic, TypeVar
 
+from . import _loop
 from ._config import Config
+from ._errors import DlmError
 from ._http import Transport
+from ._poller import SocketLoop
 from ._session import Session
+from ._threads import Wakeup, original, start_thread
 
 T = TypeVar("T")
 
 _LINGER = 30.0  # how long an unused thread and its connections are kept
-_MAX_SLEEP = 0.25  # the selector's timeout does not count the time that the machine is suspended
-_POLL_INTERVAL = 0.001  # the CPU time for which a busy loop does not poll its sockets
-
-# A forked child would share an epoll or kqueue instance with its parent.
-if sys.platform == "win32":
-    _PrivateSelector = selectors.SelectSelector
-else:
-    _PrivateSelector = selectors.PollSelector
-
-
-class _Selector(_PrivateSelector):
-    def __init__(self) -> None:
-        super().__init__()
-        self.busy = threading.RLock()  # held by the loop's thread, except while it sleeps
-        self._polled = 0.0
-
-    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        # Each poll gives up the GIL, which a program that is in a long C call keeps for seconds.
-        if timeout == 0 and time.thread_time() < self._polled + _POLL_INTERVAL:
-            return []
-        self.busy.release()
-        try:
-            return super().select(_MAX_SLEEP if timeout is None else min(timeout, _MAX_SLEEP))
-        finally:
-            self._polled = time.thread_time()
-            if not self.busy.acquire(timeout=1):  # a fork was interrupted
-                self.busy = threading.RLock()
-                self.busy.acquire()
-
-
-class _Loop(asyncio.SelectorEventLoop):
-    """An event loop on the leases' clock that knows its sockets."""
-
-    def __init__(self, clock: Callable[[], float], session: Session) -> None:
-        self.clock, self.session, self.selector = clock, session, _Selector()
-        self.used = False  # a job has started since the loop was last idle
-        super().__init__(self.selector)
-        self.sockets = weakref.WeakSet(value for value in vars(self).values() if isinstance(value, socket.socket))
-
-    def time(self) -> float:
-        return self.clock()
-
-    async def sock_connect(self, sock: socket.socket, address: tuple[object, ...] | str) -> None:  # type: ignore[override]
-        self.sockets.add(sock)
-        await super().sock_connect(sock, address)
 
 
 class Job(Generic[T]):
-    """Work for the background thread. To wait for it, set `on_done` and then read `result`."""
+    """Work for the background thread. To wait for it without `wait`, set `on_done` and then read `result`."""
 
-    def __init__(self, work: Callable[[Session], Coroutine[object, object, T]]) -> None:
-        self.work = work
+    def __init__(self, work: Callable[[Session], Coroutine[Any, None, T]]) -> None:
+        self._work, self._pid = work, os.getpid()
         self.result: Callable[[], T] | None = None  # returns or raises the outcome
         self.on_done: Callable[[], object] = lambda: None
 
-    def settle(self, outcome: asyncio.Future[T]) -> None:
-        if not outcome.cancelled():
-            outcome.exception()  # so that asyncio does not log it if the caller has left
-        self.result = outcome.result
-        self.on_done()
+    async def run(self, session: Session) -> None:
+        try:
+            value = await self._work(session)
+        except (Exception, _loop.CancelledError) as error:
+            self.fail(error)
+        else:
+            self.result = lambda: value
+            self.on_done()
 
-    def fail(self, error: Exception) -> None:
+    def fail(self, error: BaseException) -> None:
         def result() -> T:
             raise error
 
         self.result = result
         self.on_done()
 
+    def wait(self, otherwise: Callable[[], T] | None = None) -> T:
+        """Block until the job is done, and return its outcome.
+
+        The garbage collector can run a finalizer on any thread, also on a client's own. That thread must not wait:
+        it would wait for itself, or renew nothing meanwhile. There the job goes on, and `otherwise` gives the outcome.
+        """
+        if not self.result and _loop.current.get(None) is not None:
+            if otherwise:
+                return otherwise()
+            raise DlmError("a finalizer that runs on the client's thread can only release locks and close clients")
+        if not self.result:
+            wakeup = Wakeup()
+            self.on_done = wakeup.send
+        while not self.result:
+            if self._pid != os.getpid():  # a greenlet, or the caller of a signal handler, goes on in a child
+                raise DlmError("the process forked during the call, which belongs to the parent")
+            wakeup.wait()
+        return self.result()
+
 
 class _Worker:
     """A client's background thread in one process."""
 
     def __init__(self) -> None:
-        self.jobs: deque[Job[Any]] = deque()
-        self.running = threading.Lock()  # only background threads take it, and none waits for it
-        self.loop: _Loop | None = None
+        self.jobs: deque[Job[Any]] = deque()  # those that have not started
+        self.started: set[Job[Any]] = set()
+        self.running = original("_thread", "allocate_lock")()  # only background threads take it, and none waits
+        self.loop: SocketLoop | None = None
 
-    def start_jobs(self, loop: _Loop) -> None:
-        while self.jobs and self.loop is loop:
+    def start_jobs(self, session: Session) -> None:
+        while self.jobs:
             job = self.jobs.popleft()
-            loop.create_task(job.work(loop.session)).add_done_callback(job.settle)
-            loop.used = True
+            self.started.add(job)
+            _loop.Task(job.run(session)).callbacks.append(partial(self.started.discard, job))
+
+    def fail_jobs(self, error: BaseException) -> None:
+        while self.jobs or self.started:
+            job = self.jobs.popleft() if self.jobs else self.started.pop()
+            if not job.result:
+                job.fail(error)
 
 
 class Runner:
@@ -115,57 +99,78 @@ class Runner:
         self._reached = False
         self._workers: dict[_Process, _Worker] = {}
 
-    def submit(self, work: Callable[[Session], Coroutine[object, object, T]]) -> Job[T]:
+    def submit(self, work: Callable[[Session], Coroutine[Any, None, T]]) -> Job[T]:
         """Start a coroutine on the background thread. Coroutines start in the order of these calls."""
         job, worker = Job(work), self._workers.get(_process()) or self._workers.setdefault(_process(), _Worker())
+        if sys.is_finalizing():  # the background thread has been stopped, wherever it was
+            contextvars.Context().run(self._run_here, job)
+            return job
         worker.jobs.append(job)
-        # Background tasks must not keep the caller's context variables.
-        context = contextvars.Context()
         if loop := worker.loop:
-            with suppress(RuntimeError):  # it has just closed, and `_run` will find the job
-                loop.call_soon_threadsafe(worker.start_jobs, loop, context=context)
+            loop.wake()  # if it has just closed, `_run` will find the job
         elif not worker.running.locked():
-            threading.Thread(target=context.run, args=(self._run, worker), name="dlm-client", daemon=True).start()
+            self._start(worker, job)
         return job
+
+    def _start(self, worker: _Worker, job: Job[Any]) -> None:
+        try:
+            start_thread("dlm-client", partial(self._run, worker))
+        except RuntimeError as error:
+            with suppress(ValueError):  # another caller's thread has taken the job
+                worker.jobs.remove(job)
+                if "shutdown" in str(error):  # Python 3.12 starts no thread in an atexit handler
+                    contextvars.Context().run(self._run_here, job)
+                else:
+                    job.fail(error)
 
     def _run(self, worker: _Worker) -> None:
         while worker.jobs and worker.running.acquire(blocking=False):
             try:
-                loop = _Loop(self.clock, Session(self.config, self.connect(self.config)))
+                with closing(SocketLoop(self.clock)) as loop:
+                    self._serve(worker, loop)
             except Exception as error:  # such as a lack of file descriptors
-                while worker.jobs:
-                    worker.jobs.popleft().fail(error)
-            else:
-                loop.selector.busy.acquire()
-                _process().loops.add(loop)
-                loop.run_until_complete(self._serve(worker, loop))
-                _process().loops.discard(loop)
-                loop.close()
-                loop.selector.busy.release()
-            worker.running.release()
+                worker.fail_jobs(error)
+            finally:
+                worker.running.release()
 
-    async def _serve(self, worker: _Worker, loop: _Loop) -> None:
+    def _serve(self, worker: _Worker, loop: SocketLoop) -> None:
         """Return when there are no tasks, and nothing has been submitted for a while."""
-        worker.loop, loop.session.nodes.reached = loop, self._reached
-        if self.closed:
-            loop.session.closed.set()
-        worker.start_jobs(loop)
-        while loop.used:
-            while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
-                await asyncio.wait(tasks)
-            loop.used = False
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_LINGER):
-                    await loop.session.closed.wait()
-            loop.session.transport.close_idle()
-        worker.loop, self._reached = None, loop.session.nodes.reached
+        session, used = self._open(loop), loop.time()
+        _process().loops.add(loop)
+        worker.loop = loop
+        try:
+            while True:
+                worker.start_jobs(session)
+                busy = bool(loop.tasks or loop.ready)
+                if not busy and (session.closed or loop.time() >= used + _LINGER):
+                    return
+                loop.run_once()
+                if busy:
+                    used = loop.time()
+        finally:
+            worker.loop, self._reached = None, session.nodes.reached
+            _process().loops.discard(loop)
+
+    def _run_here(self, job: Job[Any]) -> None:
+        """Run a job on the caller's thread, while the interpreter shuts down. Nothing is renewed after it."""
+        with closing(SocketLoop(self.clock)) as loop:
+            _loop.Task(job.run(self._open(loop)))
+            while not job.result:
+                loop.run_once()
+            loop.cancel_all()
+
+    def _open(self, loop: SocketLoop) -> Session:
+        _loop.current.set(loop)
+        session = Session(self.config, self.connect(self.config))
+        session.nodes.reached, session.closed = self._reached, self.closed
+        return session
 
 
 class _Process:
     """The running loops of one process."""
 
     def __init__(self) -> None:
-        self.loops: set[_Loop] = set()
+        self.loops: set[SocketLoop] = set()
 
 
 # The entries of parent processes stay, so that a child never finalizes their coroutines.
@@ -175,13 +180,14 @@ _forking = threading.local()
 
 def _process() -> _Process:
     """Look the process up by its id, because a server written in C can fork without running Python's hooks."""
-    return _processes.get(os.getpid()) or _processes.setdefault(os.getpid(), _Process())
+    pid = os.getpid()
+    return _processes.get(pid) or _processes.setdefault(pid, _Process())
 
 
 def _before_fork() -> None:
     """Stop the loops between two callbacks, where they hold no lock of the importer or of OpenSSL."""
     _forking.loops = sorted(_process().loops.copy(), key=id)
-    _forking.stopped = [busy for loop in _forking.loops if (busy := loop.selector.busy).acquire(timeout=1)]
+    _forking.stopped = [busy for loop in _forking.loops if (busy := loop.busy).acquire(timeout=1)]
 
 
 def _after_fork_in_parent() -> None:
@@ -192,7 +198,7 @@ def _after_fork_in_parent() -> None:
 def _after_fork_in_child() -> None:
     _processes[os.getpid()] = _Process()
     for loop in _forking.loops:
-        for sock in list(loop.sockets):
+        for sock in loop.sockets:
             sock.close()
 
 

@@ -1,21 +1,19 @@
 """Tells a stall of the program from the time that a node takes."""
 
-import asyncio
 import math
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from ._loop import Event, Future, get_running_loop, loop_time, wait
 
 _BEAT = 0.25  # the most that a stall of any length adds to the running time
 _LONG_STALL = 0.5
 _STALL_MEMORY = 5.0  # how long after a long stall the next one is expected
 
 
-def loop_time() -> float:
-    return asyncio.get_running_loop().time()
-
-
 class RunningClock:
-    """Counts only the time in which the event loop could have read a response.
+    """Counts only the time in which the loop could have read a response.
 
     Timeouts use it. The deadlines of locks and tickets never do, because the store's time goes on.
     """
@@ -45,41 +43,16 @@ class RunningClock:
 
     def timer(self, delay: float, callback: Callable[[], object]) -> Callable[[], None]:
         """Call the function after that much running time. Return a function that cancels the call."""
-        loop, at = asyncio.get_running_loop(), self.now() + delay
-        handle: asyncio.TimerHandle
+        return _RunningTimer(self, self.now() + delay, callback).cancel
 
-        def cancel() -> None:
-            self._watchers.discard(cancel)
-            handle.cancel()
-
-        def check() -> None:
-            nonlocal handle
-            if at + self._stalled > min(max(loop.time(), handle.when()), self._beat_at):
-                handle = loop.call_at(at + self._stalled, check)
-            else:
-                cancel()
-                callback()
-
-        self._watch(cancel)
-        handle = loop.call_at(at + self._stalled, check)
-        return cancel
-
-    @asynccontextmanager
-    async def timeout(self, delay: float) -> AsyncIterator[None]:
-        """Like asyncio.timeout, in running time."""
-        async with asyncio.timeout(None) as timeout:
-            cancel = self.timer(delay, lambda: timeout.reschedule(-math.inf))
-            try:
-                yield
-            finally:
-                cancel()
-
-    async def wait(self, event: asyncio.Event, delay: float) -> bool:
-        """Wait for the event for at most that much running time, and return whether it is set."""
-        with suppress(TimeoutError):
-            async with self.timeout(delay):
-                await event.wait()
-        return event.is_set()
+    async def wait(self, futures: Collection[Future[Any]], delay: float) -> bool:
+        """Wait for the futures for at most that much running time, and return whether all are done."""
+        over = Event()
+        cancel = self.timer(delay, over.set)
+        try:
+            return await wait(futures, over=over)
+        finally:
+            cancel()
 
     def _watch(self, watcher: object) -> None:
         self._watchers.add(watcher)
@@ -94,4 +67,23 @@ class RunningClock:
             self._long_stall_ended = now
         self._beat_at = now + _BEAT if self._watchers else math.inf
         if self._watchers:
-            asyncio.get_running_loop().call_at(self._beat_at, self._beat)
+            get_running_loop().call_at(self._beat_at, self._beat)
+
+
+class _RunningTimer:
+    def __init__(self, clock: RunningClock, at: float, callback: Callable[[], object]) -> None:
+        self._clock, self._at, self._callback = clock, at, callback
+        clock._watch(self)
+        self._timer = get_running_loop().call_at(at + clock._stalled, self._check)
+
+    def cancel(self) -> None:
+        self._clock._watchers.discard(self)
+        self._timer.cancel()
+
+    def _check(self) -> None:
+        due = self._at + self._clock._stalled
+        if due > min(loop_time(), self._clock._beat_at):
+            self._timer = get_running_loop().call_at(due, self._check)
+        else:
+            self.cancel()
+            self._callback()

@@ -1,8 +1,6 @@
 """Acquires, releases and inspects locks. Both clients run these coroutines on their background thread."""
 
-import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from typing import TypeVar
 
 from . import _protocol as protocol
@@ -11,10 +9,11 @@ from ._config import Config
 from ._errors import ClosedError, DlmError, LostError
 from ._http import Transport
 from ._lease import Lease
-from ._nodes import RETRY_TIME, Nodes, Tasks, warn
+from ._loop import CancelledError, Event, Task, Tasks, loop_time, sleep
+from ._nodes import RETRY_TIME, Nodes
 from ._race import Call, Race, Request, Window
 from ._renewer import Renewer
-from ._running import loop_time
+from ._threads import warn
 
 T = TypeVar("T")
 
@@ -26,57 +25,54 @@ _MIN_PAUSE = 0.5  # the shortest pause that a deadline forces on a release
 
 class Session:
     def __init__(self, config: Config, transport: Transport) -> None:
-        self.transport, self.closed = transport, asyncio.Event()
+        self.transport, self.closed = transport, False
         self.nodes = Nodes(config, transport)
         self._renewer = Renewer(self.nodes)
         # Each kind of call has its own window, so that none queues behind another kind.
         self._lanes = Lanes(self.nodes.running, self._renewer.requests)
         self._release_window, self._read_window = Window(32), Window(16)
-        self._waits: dict[Lease, asyncio.Task[None]] = {}
-        self._blocks: dict[Lease, asyncio.Future[None]] = {}
+        self._waits: dict[Lease, Task[None]] = {}
+        self._blocks: dict[Lease, Event] = {}
         self._releases = Tasks()
 
     async def acquire(self, lease: Lease) -> None:
         """Wait for a grant and start renewing it. Whatever the outcome, the caller must call `finish`."""
         self._check_open()
-        wait = self._waits[lease] = asyncio.create_task(Acquisition(self.nodes, self._lanes, lease).run())
+        acquisition = self._waits[lease] = Task(Acquisition(self.nodes, self._lanes, lease).run())
         try:
-            await wait
-        except asyncio.CancelledError:
+            await acquisition
+        except CancelledError:
             self._check_open()
             raise
         finally:
             del self._waits[lease]
         self._check_open()
         if lease.block and lease.stored:
-            self._blocks[lease] = asyncio.get_running_loop().create_future()
+            self._blocks[lease] = Event()
         self._renewer.add(lease)
 
     async def finish(self, lease: Lease) -> LostError | None:
         """Release a lock or withdraw its request. Return the loss if the lock did not last until now."""
         release = self._free(lease)
         if block := self._blocks.pop(lease, None):
-            block.set_result(None)
+            block.set()
         loss = lease.loss()
         # After an expiry the nodes are probably unreachable, and the caller has to learn of it.
         if release and not (loss and loss.reason == "expired"):
             limit = max(_RELEASE_TIME, 2 * self.nodes.slowness) if lease.token else _WITHDRAW_TIME
-            with suppress(TimeoutError):
-                async with self.nodes.running.timeout(limit):
-                    await asyncio.wait([release])
-            if not release.done():
+            if not await self.nodes.running.wait([release], limit):
                 cause = f" ({lease.release_failure})" if lease.release_failure else ""
                 warn("the release of %r is not confirmed%s; retrying in the background", lease.claim.key, cause)
             elif not loss:
                 return release.result()
         return loss
 
-    def _free(self, lease: Lease) -> asyncio.Task[LostError | None] | None:
+    def _free(self, lease: Lease) -> Task[LostError | None] | None:
         """End a lease, and start removing what the store may have of it."""
         lease.end("released")
         self._renewer.notify(lease)
-        if wait := self._waits.get(lease):
-            wait.cancel()
+        if acquisition := self._waits.get(lease):
+            acquisition.cancel()
         if not lease.stored:
             return None
         lease.stored = False
@@ -85,7 +81,8 @@ class Session:
         return self._releases.start(self._release(lease))
 
     async def _release(self, lease: Lease, delay: float = 0) -> LostError | None:
-        await asyncio.sleep(delay)
+        if delay:
+            await sleep(delay)
         claim, in_doubt = lease.claim, False
         body = claim.release(lease.owner, lease.token) if lease.token else claim.withdraw(lease.request_id)
 
@@ -127,22 +124,22 @@ class Session:
 
     async def close(self, caller: object) -> None:
         """End all waits and locks. A lock whose block still runs is released when the block ends."""
-        self.closed.set()
+        self.closed = True
         for lease in [*self._renewer.leases]:
             lease.end("closed")
             self._renewer.notify(lease)
         for lease in [*self._waits, *(lease for lease in self._renewer.leases if lease not in self._blocks)]:
             self._free(lease)
-        with suppress(TimeoutError):
-            async with self.nodes.running.timeout(max(_RELEASE_TIME, 2 * self.nodes.slowness)):
-                if blocks := [ended for lease, ended in self._blocks.items() if lease.block is not caller]:
-                    await asyncio.wait(blocks)
-                while self._releases:
-                    await asyncio.wait(self._releases)
+        running = self.nodes.running
+        end = running.now() + max(_RELEASE_TIME, 2 * self.nodes.slowness)
+        blocks = [ended for lease, ended in self._blocks.items() if lease.block is not caller]
+        in_time = await running.wait(blocks, end - running.now())
+        while in_time and (releases := [release for release in self._releases if not release.done()]):
+            in_time = await running.wait(releases, end - running.now())
         self._renewer.requests.cancel()
         self.nodes.surveys.cancel()
         self.transport.close_idle()
 
     def _check_open(self) -> None:
-        if self.closed.is_set():
+        if self.closed:
             raise ClosedError("the client is closed")

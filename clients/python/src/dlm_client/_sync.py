@@ -1,37 +1,20 @@
 """The synchronous API."""
 
 import math
-import queue
 import threading
 import time
-import weakref
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager
 from functools import partial
-from typing import Self, TypeVar
+from typing import Self
 
-from ._base import BaseBlock, BaseClient, BaseLock, note_loss
+from ._base import BaseBlock, BaseClient, BaseLock, note_loss, watched_exit
+from ._errors import LostError
 from ._lease import Lease
 from ._protocol import Claim, KeyInfo, Leader, leader
-from ._runner import Job, Runner
+from ._runner import Runner
 from ._session import Session
-
-T = TypeVar("T")
-
-# Python runs a signal handler only when the main thread wakes. A signal does not wake it if it arrives just before
-# the thread blocks, or goes to another thread.
-_MAX_BLOCK = 0.25
-
-
-def _result(job: Job[T]) -> T:
-    done: queue.SimpleQueue[None] = queue.SimpleQueue()
-    job.on_done = partial(done.put, None)
-    # Other threads sleep, so that they do not compete with the background thread for the GIL.
-    timeout = _MAX_BLOCK if threading.current_thread() is threading.main_thread() else None
-    while not job.result:
-        with suppress(queue.Empty):
-            done.get(timeout=timeout)
-    return job.result()
+from ._threads import MAX_BLOCK, Wakeup
 
 
 class _LossEvent(threading.Event):
@@ -39,19 +22,27 @@ class _LossEvent(threading.Event):
 
     def __init__(self, lease: Lease) -> None:
         super().__init__()
-        self._lease, self._wakeups = lease, queue.SimpleQueue[None]()
-        lease.on_loss = partial(self._wakeups.put, None)
+        self._lease, self._waiters = lease, set[Wakeup]()
+        lease.on_loss = partial(_wake_all, self._waiters)
 
     def is_set(self) -> bool:
         return self._lease.loss() is not None
 
     def wait(self, timeout: float | None = None) -> bool:
         end = time.monotonic() + (math.inf if timeout is None else timeout)
-        while not self.is_set() and (left := end - time.monotonic()) > 0:
-            with suppress(queue.Empty):
-                self._wakeups.get(timeout=min(left, self._lease.remaining() or _MAX_BLOCK, _MAX_BLOCK))
-                self._wakeups.put(None)  # for the next waiter
+        wakeup = Wakeup()
+        try:
+            self._waiters.add(wakeup)
+            while not self.is_set() and (left := end - time.monotonic()) > 0:
+                wakeup.wait(min(left, self._lease.remaining() or MAX_BLOCK, MAX_BLOCK))
+        finally:
+            self._waiters.discard(wakeup)
         return self.is_set()
+
+
+def _wake_all(waiters: set[Wakeup]) -> None:
+    for wakeup in waiters.copy():
+        wakeup.send()
 
 
 class Lock(BaseLock):
@@ -64,34 +55,52 @@ class Lock(BaseLock):
         super().__init__(runner, claim, block)
         self.lost = _LossEvent(self._lease)
 
-    def release(self) -> None:
-        """Release the lock, and raise LostError if it was lost. It can be called again."""
-        if loss := _result(self._finish()):
-            raise loss
-
-
-class _Block(BaseBlock):
-    def __enter__(self) -> Lock:
-        self._check_unused()
-        lock = self._lock = Lock(self._runner, self._claim, threading.current_thread())
-        lock._lease.manager = weakref.ref(self)
+    def __enter__(self) -> Self:
+        """Release the lock at the end of a `with` block, as in `with client.acquire(key):`."""
         try:
-            _result(lock._acquire())
-            lock.check()
-            return lock
+            self.check()
+            return self
         except BaseException as error:
-            note_loss(error, _result(lock._finish()))
+            note_loss(error, self._leave())
             raise
 
     def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
         try:
             if error is None:
-                self._lock.release()
+                self.release()
             else:
-                note_loss(error, _result(self._lock._finish()))
+                note_loss(error, self._leave())
         except BaseException:
-            self._lock._finish()  # an interrupt may have come before the release began
+            self._finish()  # an interrupt may have come before the release began
             raise
+
+    def release(self) -> None:
+        """Release the lock, and raise LostError if it was lost. It can be called again."""
+        if loss := self._leave():
+            raise loss
+
+    def _take(self) -> Self:
+        try:
+            self._acquire().wait()
+            return self
+        except BaseException:
+            self._leave()
+            raise
+
+    def _leave(self) -> LostError | None:
+        return self._finish().wait(otherwise=self._lease.loss)
+
+
+class _Block(BaseBlock):
+    def __enter__(self) -> Lock:
+        self._check_unused()
+        self._lock = Lock(self._runner, self._claim, threading.current_thread())
+        self._watch_statement(self._lock)
+        return self._lock._take().__enter__()
+
+    @watched_exit
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        self._lock.__exit__(kind, error, traceback)
 
 
 class Client(BaseClient):
@@ -131,14 +140,8 @@ class Client(BaseClient):
         permits: int = 1,
         label: str = "",
     ) -> Lock:
-        """Like `lock`, but the caller calls `Lock.release`."""
-        lock = Lock(self._runner, self._claim(key, ttl, wait, shared, permits, label), None)
-        try:
-            _result(lock._acquire())
-            return lock
-        except BaseException:
-            _result(lock._finish())
-            raise
+        """Like `lock`, but the caller calls `Lock.release`, or uses the result in a `with` statement."""
+        return Lock(self._runner, self._claim(key, ttl, wait, shared, permits, label), None)._take()
 
     def lead(
         self, key: str, node_id: str, *, ttl: float = 15, wait: float | None = None
@@ -155,13 +158,13 @@ class Client(BaseClient):
 
     def get(self, key: str) -> KeyInfo:
         """Return a key's holders and waiters."""
-        return _result(self._runner.submit(partial(Session.get, key=key)))
+        return self._runner.submit(partial(Session.get, key=key)).wait()
 
     def list(self, prefix: str = "") -> Iterator[KeyInfo]:
         """Iterate over the keys in use, in byte order."""
         after = ""
         while True:
-            page, after = _result(self._runner.submit(partial(Session.page, prefix=prefix, after=after)))
+            page, after = self._runner.submit(partial(Session.page, prefix=prefix, after=after)).wait()
             yield from page
             if not after:
                 return
@@ -171,4 +174,4 @@ class Client(BaseClient):
 
         A lock whose `with` block is still running is released when the block ends.
         """
-        _result(self._close(threading.current_thread()))
+        self._close(threading.current_thread()).wait(otherwise=lambda: None)
