@@ -127,7 +127,7 @@ func throttled(s *scene) {
 	lock.release().want(agent.OK)
 	q.drain(lock.token())
 
-	g.throttleFirst("Acquire")
+	g.throttleFirst("TryLock", "Acquire")
 	refusal := c.acquire(agent.Request{Key: s.key("free"), Try: true}).want(agent.Limited)
 	daemontest.WantText(s, refusal.Message, "busy", "retry after 600s")
 }

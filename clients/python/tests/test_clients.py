@@ -338,7 +338,7 @@ def test_child_leaves_the_parents_lock_alone(w, client):
                 w.now = 20
                 client.acquire("own", ttl=5)
                 client.close()
-                assert [(c.method, c.body["key"]) for c in w.calls] == [("Acquire", "own"), ("Release", "own")]
+                assert [(c.method, c.body["key"]) for c in w.calls] == [("TryLock", "own"), ("Release", "own")]
                 status = 0
             finally:
                 os._exit(status)

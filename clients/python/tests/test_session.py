@@ -35,13 +35,22 @@ async def test_renews_after_each_third_until_the_release(w):
     assert lease.remaining() == 5
     assert await w.session.finish(lease) is None
     await sleep(60)
-    assert w.log() == [(0, "a", "Acquire"), (2, "a", "Extend"), (4, "a", "Extend"), (5, "a", "Release")]
+    assert w.log() == [(0, "a", "TryLock"), (2, "a", "Extend"), (4, "a", "Extend"), (5, "a", "Release")]
     assert (w.holders, w.losses, len(get_running_loop().tasks)) == ({}, [], 1)
+
+
+@pytest.mark.parametrize("wait", [0, math.inf])
+@virtual
+async def test_uncontended_pair_is_two_requests(wait):
+    w = World("dlm://a")
+    lease = await w.acquire(ttl=30, wait=wait)
+    await w.session.finish(lease)
+    assert ([call.method for call in w.calls], w.greeted, lease.deadline) == (["TryLock", "Release"], [], 30)
 
 
 @virtual
 async def test_deadline_counts_from_the_request(w):
-    w.faults = {("a", "Acquire"): [1], ("a", "Extend"): [0.5]}
+    w.faults = {("a", "TryLock"): [1], ("a", "Extend"): [0.5]}
     lease = await w.acquire()
     assert (loop_time(), lease.deadline) == (1, 6)
     await sleep(2)
@@ -50,9 +59,9 @@ async def test_deadline_counts_from_the_request(w):
 
 @virtual
 async def test_provisional_grant_is_extended_before_it_is_returned(w):
-    w.faults = {("a", "Extend"): [failure("LOST")]}
+    w.faults = {("a", "TryLock"): failure("HELD"), ("a", "Extend"): [failure("LOST")]}
     lease = await w.acquire(ttl=30)
-    assert [call.method for call in w.calls] == ["Acquire", "Extend", "Acquire", "Extend"]
+    assert [call.method for call in w.calls] == ["TryLock", "Acquire", "Extend", "Acquire", "Extend"]
     assert lease.deadline == 30
 
 
@@ -107,7 +116,7 @@ async def test_pause_is_noticed_before_any_timer_runs(w):
     assert lease.loss().reason == "expired"
     assert (await w.session.finish(lease)).reason == "expired"
     await sleep(1)
-    assert w.log() == [(0, "a", "Acquire"), (6, "a", "Release")]
+    assert w.log() == [(0, "a", "TryLock"), (6, "a", "Release")]
 
 
 @pytest.mark.parametrize("fault", NODE_FAILURES[:-2])
@@ -153,17 +162,17 @@ async def test_old_nodes_renew_singly_and_grant_nothing(w):
 @pytest.mark.parametrize("fault", [*NODE_FAILURES, OLD])
 @virtual
 async def test_acquisition_fails_over_with_the_same_id(w, fault, wait):
-    w.faults = {("a", "Acquire"): fault}
+    w.faults = {("a", "TryLock"): fault}
     lease = await w.acquire(wait=wait)
-    assert w.log() == [(0, "a", "Acquire"), (0, "b", "Acquire")]
-    assert (w.calls[0].body, lease.token) == (w.calls[1].body, 1)
+    assert w.log() == [(0, "a", "TryLock"), (0, "b", "Acquire")]
+    assert (w.calls[0].body["requestId"], lease.token) == (w.calls[1].body["requestId"], 1)
 
 
 @virtual
 async def test_first_call_skips_a_silent_node(w):
     w.faults = {"a": "silent"}
     await w.acquire()
-    assert w.log() == [(0.25, "b", "Acquire")]
+    assert w.log() == [(0.25, "b", "TryLock")]
 
 
 @virtual
@@ -214,7 +223,7 @@ async def test_token_that_the_offset_takes_to_the_limit_is_given_back():
     assert list(w.holders) == ["last"]
 
 
-@pytest.mark.parametrize(("wait", "calls"), [(0, [0]), (3, [0, 0.001, 2.001, 3])])
+@pytest.mark.parametrize(("wait", "calls"), [(0, [0]), (3, [0, 0, 0.001, 2.001, 3])])
 @virtual
 async def test_wait_ends_on_time_and_is_withdrawn(w, wait, calls):
     w.holders["k"] = "other", "1"
@@ -222,7 +231,7 @@ async def test_wait_ends_on_time_and_is_withdrawn(w, wait, calls):
         await w.acquire(wait=wait, label="me")
     assert (caught.value.key, caught.value.holder, caught.value.remaining) == ("k", "other", 4)
     assert [time for time, _, _ in w.log()] == calls
-    assert w.calls[-1].method == ("Withdraw" if wait else "Acquire")
+    assert w.calls[-1].method == ("Withdraw" if wait else "TryLock")
     assert len({(call.body["requestId"], call.body["label"]) for call in w.calls}) == 1
 
 
@@ -233,7 +242,7 @@ async def test_cancelled_wait_is_withdrawn_again_after_its_last_request(w):
     await sleep(1)
     waiter.cancel()
     await sleep(60)
-    assert w.log()[2:] == [(1, "a", "Withdraw"), (1.25, "a", "Withdraw")]
+    assert w.log()[3:] == [(1, "a", "Withdraw"), (1.25, "a", "Withdraw")]
 
 
 @pytest.mark.parametrize(("wait", "when"), [(0, 10), (3, 3), (math.inf, 10)])
@@ -274,7 +283,7 @@ async def test_refusal_is_final(w, reason, error):
     w.fail_all(failure(reason, message="no\x1b[0m"))
     with pytest.raises(error, match=r"no\\x1b"):
         await w.acquire()
-    assert w.log() == [(0, "a", "Acquire")]
+    assert w.log() == [(0, "a", "TryLock")]
 
 
 @pytest.mark.parametrize("fault", ["refused", failure("UNAUTHENTICATED")])

@@ -24,8 +24,8 @@ async def holding(w):
     return lease
 
 
-def times(w, method):
-    return [f"{node}@{time:g}" for time, node, _ in w.log(method)]
+def times(w, *methods):
+    return [f"{node}@{time:g}" for time, node, _ in w.log(*methods)]
 
 
 async def abandon(w, tasks):
@@ -76,7 +76,7 @@ async def test_only_the_next_node_is_greeted_which_is_a_random_one(w, monkeypatc
     await holding(w)
     w.faults = {"a": "refused"}
     await w.acquire("other")
-    assert ([call.node for call in w.greeted], times(w, "Acquire")) == (["c"], ["a@0", "c@0"])
+    assert ([call.node for call in w.greeted], times(w, "TryLock", "Acquire")) == (["c"], ["a@0", "c@0"])
 
 
 @virtual
@@ -108,7 +108,7 @@ async def test_node_that_has_joined_another_cluster_is_refused(w):
     w.clusters["b"], w.faults = "two", {"a": "refused"}
     with pytest.raises(dlm.InvalidError, match="different clusters"):
         await w.acquire("other")
-    assert times(w, "Acquire") == ["a@0"]
+    assert times(w) == ["a@0"]
 
 
 @virtual
@@ -129,7 +129,7 @@ async def test_jitter_of_renewals_is_drawn_once_for_each_batch(w, monkeypatch):
     draws = [0.5, 0.2]
     monkeypatch.setattr(random, "random", lambda: draws.pop(0) if draws else 0)
     await sleep(30)
-    assert times(w, "Extend")[3:] == ["a@10", "a@18.75", "a@28.25"]
+    assert times(w, "Extend") == ["a@10", "a@18.75", "a@28.25"]
 
 
 @pytest.mark.parametrize("step", [1.5, 4])
@@ -167,7 +167,7 @@ async def test_polls_of_a_stalled_program_wait_for_a_renewal(w):
 async def test_free_key_is_granted_and_kept_without_hedges_when_responses_are_slow(w, delay):
     w.fail_all(delay)
     lease = await w.acquire(ttl=30, wait=0)
-    assert loop_time() == 3 * delay
+    assert loop_time() == 2 * delay
     await sleep(100)
     assert await w.session.finish(lease) is None
     assert ({call.node for call in w.calls}, w.holders) == ({"a"}, {})
@@ -186,15 +186,15 @@ async def test_waiter_keeps_its_ticket_and_gets_the_lock_when_responses_are_slow
 @virtual
 async def test_grant_that_lapses_before_its_confirmation_is_requested_with_its_whole_ttl():
     w = World("dlm://a")
-    w.faults = {("a", "Extend"): failure("LOST"), "a": 8}
-    assert (await w.acquire(ttl=30, wait=0)).deadline == 38
-    assert times(w, "TryLock")[0] == "a@8"
+    w.faults = {("a", "Extend"): failure("LOST"), ("a", "TryLock"): ["refused"], "a": 8}
+    assert (await w.acquire(ttl=30, wait=0)).deadline == 38.05
+    assert times(w, "TryLock") == ["a@0", "a@8.05"]
 
 
 @virtual
 async def test_silent_nodes_fail_a_try_after_ten_seconds_with_few_hedges_in_all(w):
     await holding(w)
-    w.faults = {(node, "Acquire"): "silent" for node in "abc"}
+    w.faults = {(node, "TryLock"): "silent" for node in "abc"}
     tries = [Task(w.acquire(str(i), wait=0)) for i in range(100)]
     await sleep(5)
     assert w.active == 32 + 8 + 8
@@ -222,7 +222,7 @@ async def test_pause_is_kept_with_jitter_on_the_same_node(w, throttle, monkeypat
     monkeypatch.setattr(random, "random", lambda: 0.5)
     w.faults = {"a": [throttle(2)]}
     await w.acquire("other", wait=0)
-    assert (times(w, "Acquire"), w.greeted, w.closed_idle) == (["a@0", "a@2.5"], [], [])
+    assert (times(w), w.greeted, w.closed_idle) == (["a@0", "a@2.5"], [], [])
 
 
 @throttles
@@ -251,6 +251,7 @@ async def test_no_pause_outlasts_a_lock(w, throttle):
 async def test_no_pause_outlasts_a_ticket_a_wait_or_the_use_of_a_release(w, throttle):
     lease = await holding(w)
     w.faults = {("a", "Acquire"): lambda _: throttle(600) if loop_time() else None, "a": throttle(600)}
+    w.faults["a", "TryLock"] = None
     with pytest.raises(dlm.RateLimitedError):
         await w.acquire(wait=6)
     assert times(w, "Acquire") == ["a@0", "a@0.001", "a@3.7505", "a@5.62525", "a@6"]
@@ -294,7 +295,7 @@ async def test_waiter_that_has_lost_its_place_gives_up_its_long_polls(w):
 async def test_renewals_and_releases_do_not_queue_behind_acquisitions_or_reads(w):
     lease = await holding(w)
     await sleep(9)
-    w.faults = {("a", "Acquire"): "silent", ("a", "Get"): "silent"}
+    w.faults = {("a", "TryLock"): "silent", ("a", "Get"): "silent"}
     calls = [Task(call) for i in range(200) for call in (w.acquire(str(i)), w.session.get("k"))]
     await sleep(1.5)
     await w.session.finish(lease)

@@ -71,10 +71,21 @@ class Acquisition:
         self._ticket, self._window = Ticket(), lanes.arrivals
         self._slot = Tasks()  # holds the place in the line for long polls
         self._admitted: Event | None = None
+        self._queued = False  # a call has asked for a place in the queue
         self._position = 0
         self._cluster = ""  # the one in which it waits
         self._wait_ends = 0.0  # when the wait of the latest call ends at the daemon, at the earliest
-        self._direct = False  # ask for the whole TTL in one call: a provisional grant lapsed before its confirmation
+        self._asked = False  # a call has ended
+        self._lapsed = False  # a provisional grant lapsed before its confirmation
+
+    @property
+    def _direct(self) -> bool:
+        """Whether to ask with TryLock, which grants the whole TTL in one call, but takes no place in the queue.
+
+        The first call does, so that a free key costs one request. After a failure a provisional grant is safer,
+        because it soon expires if nobody receives it.
+        """
+        return not self._asked or self._lapsed
 
     async def run(self) -> None:
         claim, late = self._claim, 0
@@ -90,7 +101,9 @@ class Acquisition:
                         why = protocol.shift_quoted_token(str(held), self._nodes.token_offset)
                         message = f"cannot lock {claim.key!r}: {why}"
                         raise HeldError(message, claim.key, held.holder, held.remaining) from None
-                    await self._await_turn(held)
+                    self._lapsed = False
+                    if self._queued:
+                        await self._await_turn(held)
                 except (UnauthenticatedError, PermissionDeniedError, QuotaExceededError) as error:
                     if loop_time() >= self._end or not claim.election:
                         raise
@@ -108,7 +121,6 @@ class Acquisition:
         """Record the ticket. Wait until this request may make long polls, or until its next short poll is due."""
         now = loop_time()
         self._ticket.refreshed(min(now, self._wait_ends), held.resume_within)
-        self._direct = False
         # A waiter that has lost its place leaves its long polls to those that are now ahead of it.
         if not self._admitted or held.position > self._position + _MAX_LONG_POLLS_PER_KEY:
             self._slot.cancel()
@@ -136,7 +148,7 @@ class Acquisition:
             try:
                 sent, term = await Race(self._nodes, self._lanes.confirmations, Call("Extend", prepare)).run()
             except LostError:
-                self._direct = provisional and loop_time() >= valid_until
+                self._lapsed = provisional and loop_time() >= valid_until
                 return False
         return lease.start(owner, token, sent, term)
 
@@ -150,8 +162,10 @@ class Acquisition:
             grant = await race.run()
         except DlmError as error:
             lease.in_flight = race.in_doubt
-            lease.stored = stored or race.in_doubt or (isinstance(error, HeldError) and self._claim.wait > 0)
+            lease.stored = stored or race.in_doubt or (isinstance(error, HeldError) and self._queued)
             raise
+        finally:
+            self._asked = True
         lease.in_flight = False
         return grant
 
@@ -180,6 +194,7 @@ class Acquisition:
         longest = min(_LONG_POLL, self._end - now, self._ticket.poll_time(now)) if long else 0
         wait = max(longest, _SHORT_POLL) if claim.wait and not self._direct else 0
         lease.stored = lease.in_flight = True
+        self._queued |= wait > 0
         self._wait_ends = min(self._wait_ends, now + wait)
         body = claim.try_lock(lease.request_id) if self._direct else claim.acquire(lease.request_id, wait)
         return Request(body, lambda response: (now, *protocol.grant(response)), wait)
