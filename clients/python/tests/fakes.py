@@ -115,6 +115,8 @@ class Daemon:
                 if method == "Release" or owner == self.owner(body):
                     del self.holders[key]
                 return 200, {}
+            case "Report":
+                return 200, {}
             case "Get":
                 return 200, {"lock": {"key": key, "holders": [{"owner": owner, "token": token}] if owner else []}}
             case "List":
@@ -153,12 +155,17 @@ class World(Daemon):
         return Session(_config.load(self.url), self)
 
     def lease(self, key="k", ttl=6, wait=math.inf, block=None, **options):
-        lease = Lease(Claim(key, ttl, wait, **options), get_running_loop().time, block)
+        return self.lease_for(Claim(key, ttl, wait, **options), block)
+
+    def lease_for(self, claim, block=None):
+        lease, key = Lease(claim, get_running_loop().time, block), claim.key
         lease.on_loss = lambda: self.losses.append((round(loop_time(), 6), key, lease.loss().reason))
         return lease
 
     async def acquire(self, *args, **options):
-        lease = self.lease(*args, **options)
+        return await self.take(self.lease(*args, **options))
+
+    async def take(self, lease):
         try:
             await self.session.acquire(lease)
         except BaseException:

@@ -205,8 +205,8 @@ def test_gevent(server, imported):
         assert asyncio._get_running_loop() is None  # this is what Django checks
 
         with client.lock("k", ttl=3) as lock:
-            deadline = lock._lease.deadline
-            while lock.held and lock._lease.deadline == deadline:  # renewed although no greenlet can run
+            deadline = lock._leases[0].deadline
+            while lock.held and lock._leases[0].deadline == deadline:  # renewed although no greenlet can run
                 monkey.get_original("time", "sleep")(0.01)
 
             waiter = gevent.spawn(lambda: attempt(lambda: client.acquire("k")))

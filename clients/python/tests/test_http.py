@@ -93,7 +93,9 @@ def test_path_token_rotation_and_no_proxy(server, monkeypatch, tmp_path):
     assert server.seen[0].port == server.seen[1].port
 
 
-def test_closed_handshake_says_busy():
+def test_closed_handshake_says_busy(monkeypatch):
+    monkeypatch.setattr(_session, "RETRY_TIME", 0)
+
     def refuse():
         with contextlib.suppress(OSError):
             while True:

@@ -388,3 +388,23 @@ async def test_polls_start_in_separate_passes_of_the_loop(w):
     assert started == {0, 1}
     await w.session.close(None)
     await wait(waiters)
+
+
+@virtual
+async def test_one_wait_covers_all_keys(w):
+    w.holders = dict.fromkeys("xy", ("other", "1"))
+    get_running_loop().call_at(1, lambda: w.holders.pop("x"))
+    with pytest.raises(dlm.HeldError, match="'y'"):
+        await w.session.acquire(w.lease("x", wait=5), w.lease("y", wait=5))
+    assert loop_time() == 5
+
+
+@virtual
+async def test_key_that_is_lost_while_the_next_is_awaited_fails_the_call(w):
+    w.holders["y"] = "other", "1"
+    get_running_loop().call_at(1, w.holders.clear)
+    leases = [w.lease(key) for key in "xyz"]
+    with pytest.raises(dlm.LostError, match="'x'"):
+        await w.session.acquire(*leases)
+    await w.session.finish(*leases)
+    assert (w.holders, w.token) == ({}, 2)

@@ -1,6 +1,6 @@
 """Distributed locks, semaphores and leader election on the dlm daemon."""
 
-from ._async import AsyncClient, AsyncLock
+from ._async import AsyncClient, AsyncLock, AsyncMultiLock
 from ._errors import (
     ClosedError,
     DlmError,
@@ -16,11 +16,12 @@ from ._errors import (
     UnsupportedError,
 )
 from ._protocol import Holder, KeyInfo, Leader, Waiter
-from ._sync import Client, Lock
+from ._sync import Client, Lock, MultiLock
 
 __all__ = [
     "AsyncClient",
     "AsyncLock",
+    "AsyncMultiLock",
     "Client",
     "ClosedError",
     "DlmError",
@@ -32,6 +33,7 @@ __all__ = [
     "LimitError",
     "Lock",
     "LostError",
+    "MultiLock",
     "PermissionDeniedError",
     "QuotaExceededError",
     "RateLimitedError",

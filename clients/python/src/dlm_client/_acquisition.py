@@ -19,7 +19,7 @@ from ._errors import (
 )
 from ._http import Node
 from ._lease import Lease
-from ._loop import CancelledError, Event, Future, Semaphore, Tasks, loop_time, sleep, wait
+from ._loop import CancelledError, Event, Future, Semaphore, Task, Tasks, loop_time, sleep, wait
 from ._nodes import RETRY_TIME, Nodes
 from ._race import Call, Race, Request, Window
 from ._running import RunningClock
@@ -31,6 +31,7 @@ _SHORT_POLL = 0.001  # joins the queue or keeps the place, and returns at once
 _MAX_LONG_POLLS = 128
 _MAX_LONG_POLLS_PER_KEY = 32  # waiters further back are not granted soon, and move up as the others are
 _MAX_LATE_GRANTS = 5
+_MIN_CLAIM_TIME = 0.5  # leaves time for a round trip, however short a minimum hold is
 _TOKEN_LIMIT = 1 << 53
 
 _Grant = tuple[float, str, int, protocol.Term]  # when its request was sent, the owner, the token and the term
@@ -65,9 +66,10 @@ class Lanes:
 class Acquisition:
     """One request for a lock. All its calls carry the same request id, so each can be repeated on any node."""
 
-    def __init__(self, nodes: Nodes, lanes: Lanes, lease: Lease) -> None:
+    def __init__(self, nodes: Nodes, lanes: Lanes, lease: Lease, end: float) -> None:
+        """The wait lasts until `end`."""
         self._nodes, self._lanes, self._lease, self._claim = nodes, lanes, lease, lease.claim
-        self._end = loop_time() + lease.claim.wait
+        self._end = end
         self._ticket, self._window = Ticket(), lanes.arrivals
         self._slot = Tasks()  # holds the place in the line for long polls
         self._admitted: Event | None = None
@@ -88,6 +90,26 @@ class Acquisition:
         return not self._asked or self._lapsed
 
     async def run(self) -> None:
+        await (self._claim_tick() if self._claim.min_hold else self._acquire())
+
+    async def _claim_tick(self) -> None:
+        """Give up after two thirds of the minimum hold. Later, the key may be free because another run is over.
+
+        The limit is in real time, and counts from the call: a stall of the program does not stop the other's hold.
+        """
+        limit = max(self._claim.min_hold * 2 / 3, _MIN_CLAIM_TIME)
+        cutoff, attempt = self._lease.created + limit, Task(self._acquire())
+        try:
+            if await wait([attempt], cutoff - loop_time()):
+                attempt.result()
+        finally:
+            attempt.cancel()
+        if not attempt.done() or loop_time() > cutoff:
+            why = f"it was not locked within {limit:.3g}s, so another process may have run the job"
+            raise UnavailableError(f"skipped {self._claim.key!r}: {why}")
+        self._lease.hold_until = loop_time() + self._claim.min_hold
+
+    async def _acquire(self) -> None:
         claim, late = self._claim, 0
         end = self._end if claim.wait else math.inf
         try:

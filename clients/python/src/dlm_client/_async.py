@@ -1,18 +1,20 @@
 """The asyncio API."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
-from typing import Self, TypeVar
+from typing import Any, Generic, ParamSpec, Self, TypeVar
 
-from ._base import BaseBlock, BaseClient, BaseLock, note_loss, watched_exit
+from ._base import BaseBlock, BaseClient, BaseHold, BaseLock, BaseMultiLock, note_loss, watched_exit
+from ._decorator import hold_during_async
 from ._errors import LostError
-from ._lease import Lease
+from ._lease import Lease, first_loss
 from ._protocol import Claim, KeyInfo, Leader, leader
 from ._runner import Job, Runner
 from ._session import Session
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 
@@ -33,29 +35,28 @@ def _call_soon(loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) 
 class _LossEvent(asyncio.Event):
     """An event that reads the clock itself, so it is right even before its loop has run."""
 
-    def __init__(self, lease: Lease) -> None:
+    def __init__(self, leases: list[Lease]) -> None:
         super().__init__()
-        self._lease = lease
+        self._leases = leases
 
     def is_set(self) -> bool:
-        return self._lease.loss() is not None
+        return first_loss(self._leases) is not None
 
 
-class AsyncLock(BaseLock):
-    """A lock that is renewed until it is released or lost. It belongs to the event loop that acquired it."""
-
+class _Hold(BaseHold):
     lost: asyncio.Event
     """Set when the lock is lost, but not when it is released."""
 
-    def __init__(self, runner: Runner, claim: Claim, block: object) -> None:
-        super().__init__(runner, claim, block)
-        self.lost = _LossEvent(self._lease)
+    def __init__(self, runner: Runner, claims: list[Claim], block: object) -> None:
+        super().__init__(runner, claims, block)
+        self.lost = _LossEvent(self._leases)
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._task: asyncio.Task[object] | None = None  # the one in the block
         self._cancelling = 0  # the task's count of cancellations when it entered the block
         self._cancelled: asyncio.Task[object] | None = None  # that task, once a loss has cancelled it
-        self._lease.on_loss = partial(_call_soon, self._loop, self._watch)
+        for lease in self._leases:
+            lease.on_loss = partial(_call_soon, self._loop, self._watch)
 
     async def __aenter__(self) -> Self:
         """Make the rest of the hold a block, as in `async with await client.acquire(key):`."""
@@ -115,10 +116,25 @@ def _current_task() -> asyncio.Task[object]:
     return task
 
 
-class _Block(BaseBlock):
-    async def __aenter__(self) -> AsyncLock:
+class AsyncLock(_Hold, BaseLock):
+    """A lock that is renewed until it is released or lost. It belongs to the event loop that acquired it."""
+
+
+class AsyncMultiLock(_Hold, BaseMultiLock):
+    """The locks of several keys. It is lost as soon as one of them is; the others are kept until the release."""
+
+
+H = TypeVar("H", bound=_Hold)
+
+
+class _Block(BaseBlock, Generic[H]):
+    def __init__(self, kind: type[H], runner: Runner, claims: list[Claim]) -> None:
+        super().__init__(runner, claims)
+        self._kind = kind
+
+    async def __aenter__(self) -> H:
         self._check_unused()
-        self._lock = AsyncLock(self._runner, self._claim, _current_task())
+        self._lock = self._kind(self._runner, self._claims, _current_task())
         self._watch_statement(self._lock)
         await self._lock._take()
         return await self._lock.__aenter__()
@@ -151,7 +167,7 @@ class AsyncClient(BaseClient):
 
         A loss cancels the task in the block, and the block then raises LostError.
         """
-        return _Block(self._runner, self._claim(key, ttl, wait, shared, permits, label))
+        return _Block(AsyncLock, self._runner, [self._claim(key, ttl, wait, shared, permits, label)])
 
     async def acquire(
         self,
@@ -164,13 +180,44 @@ class AsyncClient(BaseClient):
         label: str = "",
     ) -> AsyncLock:
         """Like `lock`, but the caller calls `AsyncLock.release`, and a loss cancels no task."""
-        return await AsyncLock(self._runner, self._claim(key, ttl, wait, shared, permits, label), None)._take()
+        return await AsyncLock(self._runner, [self._claim(key, ttl, wait, shared, permits, label)], None)._take()
+
+    def lock_all(
+        self, keys: Iterable[str], *, ttl: float | None = None, wait: float | None = None, label: str = ""
+    ) -> AbstractAsyncContextManager[AsyncMultiLock]:
+        """Hold the locks of several keys in an `async with` block; see `Client.lock_all`."""
+        return _Block(AsyncMultiLock, self._runner, self._claims(keys, ttl, wait, label))
+
+    async def acquire_all(
+        self, keys: Iterable[str], *, ttl: float | None = None, wait: float | None = None, label: str = ""
+    ) -> AsyncMultiLock:
+        """Like `lock_all`, but the caller calls `AsyncMultiLock.release`, and a loss cancels no task."""
+        return await AsyncMultiLock(self._runner, self._claims(keys, ttl, wait, label), None)._take()
+
+    def once(self, key: str, *, min_hold: float, label: str = "") -> AbstractAsyncContextManager[AsyncLock]:
+        """Run an `async with` block on only one host; see `Client.once`."""
+        return _Block(AsyncLock, self._runner, [self._tick(key, min_hold, label)])
+
+    def locked(
+        self,
+        key: str,
+        *,
+        ttl: float | None = None,
+        wait: float | None = None,
+        shared: bool = False,
+        permits: int = 1,
+        label: str = "",
+    ) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[Any, Any, T]]]:
+        """Decorate a coroutine function so that each call holds a lock; see `Client.locked`."""
+        self._claim(key, ttl, wait, shared, permits, label)  # so that a wrong argument fails now
+        lock = partial(self.lock, ttl=ttl, wait=wait, shared=shared, permits=permits, label=label)
+        return lambda function: hold_during_async(function, key, lock)
 
     def lead(
         self, key: str, node_id: str, *, ttl: float = 15, wait: float | None = None
     ) -> AbstractAsyncContextManager[AsyncLock]:
         """Lead an election for one term, in an `async with` block; see `Client.lead`."""
-        return _Block(self._runner, self._candidacy(key, node_id, ttl, wait))
+        return _Block(AsyncLock, self._runner, [self._candidacy(key, node_id, ttl, wait)])
 
     async def leader(self, key: str) -> Leader | None:
         """Return the leader of an election. The result can be stale at once."""

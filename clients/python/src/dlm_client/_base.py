@@ -2,19 +2,31 @@
 
 import itertools
 import math
+import os
+import re
+import socket
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from functools import cache
 from types import MethodType
 from typing import Any, TypeVar, cast
 
 from . import _config
-from ._errors import LostError
+from ._errors import InvalidError, LostError
 from ._http import Http
-from ._lease import Lease, now
-from ._protocol import Claim
+from ._lease import Lease, first_loss, now
+from ._protocol import MAX_TTL, Claim, check_seconds
 from ._runner import Job, Runner
 
 F = TypeVar("F", bound=Callable[..., object])
+
+_MAX_KEYS = 64  # as in Go
+
+
+@cache
+def _default_label(pid: int) -> str:
+    return f"{re.sub('[^!-~]', '_', socket.gethostname())[:100]}:{pid}"
 
 
 class BaseClient:
@@ -25,7 +37,21 @@ class BaseClient:
     def _claim(self, key: str, ttl: float | None, wait: float | None, shared: bool, permits: int, label: str) -> Claim:
         config = self._runner.config
         ttl, wait = config.ttl if ttl is None else ttl, config.wait if wait is None else wait
-        return Claim(key, ttl, wait, shared, permits, label)
+        return Claim(key, ttl, wait, shared, permits, _default_label(os.getpid()) if label == "" else label)
+
+    def _claims(self, keys: Iterable[str], ttl: float | None, wait: float | None, label: str) -> list[Claim]:
+        """Sort the keys by their bytes, as Go does, so that no two callers can wait for each other."""
+        if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
+            raise InvalidError("keys must be a collection of str, such as a list")
+        claims = {claim.key: claim for claim in (self._claim(key, ttl, wait, False, 1, label) for key in keys)}
+        if not 1 <= len(claims) <= _MAX_KEYS:
+            raise InvalidError(f"keys has {len(claims)} different keys, must have 1 to {_MAX_KEYS}")
+        return [claims[key] for key in sorted(claims, key=str.encode)]
+
+    def _tick(self, key: str, min_hold: float, label: str) -> Claim:
+        check_seconds("min_hold", min_hold, 0.001, MAX_TTL // 2)
+        # The TTL exceeds the minimum hold by more than the drift margin, so the hold outlasts this process.
+        return replace(self._claim(key, min_hold * 1.05 + 0.02, 0, False, 1, label), min_hold=min_hold)
 
     def _candidacy(self, key: str, node_id: str, ttl: float, wait: float | None) -> Claim:
         return Claim(key, ttl, math.inf if wait is None else wait, label=node_id, election=True)
@@ -35,31 +61,16 @@ class BaseClient:
         return self._runner.submit(lambda session: session.close(caller))
 
 
-class BaseLock:
-    def __init__(self, runner: Runner, claim: Claim, block: object) -> None:
-        self._runner, self._lease = runner, Lease(claim, runner.clock, block)
+class BaseHold:
+    """One or more locks that are acquired and released together."""
 
-    def __repr__(self) -> str:
-        return f"<{type(self).__name__} key={self.key!r} token={self.token} held={self.held}>"
-
-    @property
-    def key(self) -> str:
-        return self._lease.claim.key
-
-    @property
-    def owner(self) -> str:
-        """The name of this acquisition in `get` and `dlm ls`."""
-        return self._lease.owner
-
-    @property
-    def token(self) -> int:
-        """The fencing token. It is larger than that of every earlier grant of the key."""
-        return self._lease.token
+    def __init__(self, runner: Runner, claims: list[Claim], block: object) -> None:
+        self._runner, self._leases = runner, [Lease(claim, runner.clock, block) for claim in claims]
 
     @property
     def remaining(self) -> float:
         """The seconds until the lock is lost unless it is renewed, or 0 if it has ended."""
-        return self._lease.remaining()
+        return min([lease.remaining() for lease in self._leases])
 
     @property
     def held(self) -> bool:
@@ -68,33 +79,66 @@ class BaseLock:
     def check(self) -> None:
         """Raise LostError unless the lock is held. It reads the clock, and does no I/O."""
         if not self.held:
-            raise self._lease.loss() or LostError(
-                f"the lock on {self.key!r} was released", self.key, self.token, "released"
-            )
+            key, token = self._leases[0].claim.key, self._leases[0].token
+            raise self._loss() or LostError(f"the lock on {key!r} was released", key, token, "released")
+
+    def _loss(self) -> LostError | None:
+        return first_loss(self._leases)
 
     def _acquire(self) -> Job[None]:
-        return self._runner.submit(lambda session: session.acquire(self._lease))
+        return self._runner.submit(lambda session: session.acquire(*self._leases))
 
     def _finish(self) -> Job[LostError | None]:
-        self._lease.end("released")
-        if not self._lease.forked:
-            return self._runner.submit(lambda session: session.finish(self._lease))
-        job = Job(lambda session: session.finish(self._lease))
-        job.result = self._lease.loss
+        for lease in self._leases:
+            lease.end("released")
+        if not self._leases[0].forked:
+            return self._runner.submit(lambda session: session.finish(*self._leases))
+        job = Job(lambda session: session.finish(*self._leases))
+        job.result = self._loss
         return job
+
+
+class BaseLock(BaseHold):
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} key={self.key!r} token={self.token} held={self.held}>"
+
+    @property
+    def key(self) -> str:
+        return self._leases[0].claim.key
+
+    @property
+    def owner(self) -> str:
+        """The name of this acquisition in `get` and `dlm ls`."""
+        return self._leases[0].owner
+
+    @property
+    def token(self) -> int:
+        """The fencing token. It is larger than that of every earlier grant of the key."""
+        return self._leases[0].token
+
+
+class BaseMultiLock(BaseHold):
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} tokens={self.tokens} held={self.held}>"
+
+    @property
+    def tokens(self) -> dict[str, int]:
+        """The fencing token of each key."""
+        return {lease.claim.key: lease.token for lease in self._leases}
 
 
 class BaseBlock:
     """The result of `lock` and `lead`. It is no decorator, which would not cover a coroutine's or generator's body."""
 
-    def __init__(self, runner: Runner, claim: Claim) -> None:
-        self._runner, self._claim, self._entries = runner, claim, itertools.count()
+    def __init__(self, runner: Runner, claims: list[Claim]) -> None:
+        self._runner, self._claims, self._entries = runner, claims, itertools.count()
         self._exit: Callable[[], object] = lambda: None  # a weak reference; see `watched_exit`
 
-    def _watch_statement(self, lock: BaseLock) -> None:
+    def _watch_statement(self, lock: BaseHold) -> None:
         """End the lock with the `with` statement that is entering the block. A direct call has no such end."""
         if self._exit():
-            lock._lease.manager = self._exit
+            for lease in lock._leases:
+                lease.manager = self._exit
 
     def _check_unused(self) -> None:
         if next(self._entries):

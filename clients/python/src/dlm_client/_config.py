@@ -79,6 +79,11 @@ def load(url: str | None) -> Config:
     )
 
 
+def in_memory() -> Config:
+    """Return the defaults, for a test double."""
+    return Config([Endpoint("memory", 7420)], "", 2, lambda: "", None, "", 0, 30, math.inf)
+
+
 def _select(url: str | None) -> str:
     if url := url or os.environ.get("DLM_BACKEND"):
         return url

@@ -5,7 +5,7 @@ import os
 import secrets
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from ._errors import LossReason, LostError
 from ._protocol import Claim, Term
@@ -45,11 +45,13 @@ class Lease:
     def __init__(self, claim: Claim, clock: Callable[[], float], block: object = None) -> None:
         self.claim = claim
         self.block = block  # the thread or task whose `with` block holds the lock, if any
+        self.created = clock()
         self.request_id = secrets.token_hex(16)
         self.owner, self.token = "", 0
         self.stored = False  # the store may have a ticket or a grant
         self.in_flight = False  # a node may still be working on a request for it
         self.deadline = math.inf
+        self.hold_until = -math.inf  # the end of the minimum hold, before which it must not be released
         self.renew_at = self.batch_at = math.inf  # when a renewal is due, and from when it may join a batch
         self.span = claim.ttl  # the usable length of the latest term
         self.failures = 0  # of renewals, in a row
@@ -129,3 +131,10 @@ class Lease:
         cause = f" ({self.failure})" if reason == "expired" and self.failure else ""
         message = f"lost the lock on {self.claim.key!r}: {_EXPLANATIONS[reason]}{cause}"
         return LostError(message, self.claim.key, self.token, reason)
+
+
+def first_loss(leases: Iterable[Lease]) -> LostError | None:
+    for lease in leases:
+        if loss := lease.loss():
+            return loss
+    return None

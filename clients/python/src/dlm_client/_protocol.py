@@ -15,7 +15,7 @@ from . import _errors as errors
 T = TypeVar("T")
 Body = Mapping[str, object]
 
-_MAX_TTL = 366 * 86400
+MAX_TTL = 366 * 86400
 _REFUSALS: dict[str, type[errors.DlmError]] = {
     "REASON_INVALID": errors.InvalidError,
     "REASON_UNSUPPORTED": errors.UnsupportedError,
@@ -103,15 +103,15 @@ class Claim:
     permits: int = 1
     label: str = ""
     election: bool = False
+    min_hold: float = 0  # how long the key stays locked after its grant, even if it is released sooner
 
     def __post_init__(self) -> None:
         check_text("key", self.key, 1, 512)
         label = "node_id" if self.election else "label"
         if re.search(r"[\x00-\x20\x7f]", check_text(label, self.label, int(self.election), 128)):
             raise errors.InvalidError(f"{label} must be printable text without spaces")
-        for name, value, least, most in (("ttl", self.ttl, 0.001, _MAX_TTL), ("wait", self.wait, 0, math.inf)):
-            if isinstance(value, bool) or not isinstance(value, int | float) or not least <= value <= most:
-                raise errors.InvalidError(f"{name} is {value!r}, must be a number of seconds from {least} to {most}")
+        check_seconds("ttl", self.ttl, 0.001, MAX_TTL)
+        check_seconds("wait", self.wait, 0, math.inf)
         if type(self.shared) is not bool:
             raise errors.InvalidError(f"shared is {self.shared!r}, must be True or False")
         if type(self.permits) is not int or not 1 <= self.permits <= 1 << 30:
@@ -130,8 +130,16 @@ class Claim:
     def release(self, owner: str, token: int) -> Body:
         return {"key": self.key, "owner": owner, "token": str(token)}
 
+    def planned_expiry(self, owner: str, token: int) -> Body:
+        return {**self.release(owner, token), "plannedExpiry": True}
+
     def extend(self, owner: str, token: int) -> Body:
         return {**self.release(owner, token), "ttl": f"{self.ttl:.3f}s"}
+
+
+def check_seconds(name: str, value: float, least: float, most: float) -> None:
+    if isinstance(value, bool) or not isinstance(value, (int, float)) or not least <= value <= most:
+        raise errors.InvalidError(f"{name} is {value!r}, must be a number of seconds from {least} to {most}")
 
 
 def check_text(name: str, text: str, least: int, most: int) -> str:

@@ -38,6 +38,7 @@ class Call(Generic[T]):
     failures: Callable[[T], Iterable[DlmError]] = lambda _: ()
     renewal: bool = False  # it has no timeout, and `max_pause` holds even while the program is stalled
     verify: Callable[[Node], Awaitable[None]] | None = None  # raises if the node must not get the call
+    service: str = "LockService"
 
 
 class Window:
@@ -118,7 +119,7 @@ class Race(Generic[T]):
         if not hedge:
             self._set_timeout(request.wait)
             self._await_response(request.wait)
-        method = f"LockService/{self._call.method}"
+        method = f"{self._call.service}/{self._call.method}"
         return await self._nodes.post(
             attempt.node, method, request.body, request.parse, request.wait, attempt.mark_sent
         )

@@ -1,6 +1,7 @@
 """Acquires, releases and inspects locks. Both clients run these coroutines on their background thread."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TypeVar
 
 from . import _protocol as protocol
@@ -8,8 +9,8 @@ from ._acquisition import Acquisition, Lanes
 from ._config import Config
 from ._errors import ClosedError, DlmError, LostError
 from ._http import Transport
-from ._lease import Lease
-from ._loop import CancelledError, Event, Task, Tasks, loop_time, sleep
+from ._lease import Lease, first_loss
+from ._loop import CancelledError, Event, Task, Tasks, loop_time, sleep, wait
 from ._nodes import RETRY_TIME, Nodes
 from ._race import Call, Race, Request, Window
 from ._renewer import Renewer
@@ -34,11 +35,19 @@ class Session:
         self._waits: dict[Lease, Task[None]] = {}
         self._blocks: dict[Lease, Event] = {}
         self._releases = Tasks()
+        self._min_holds = Tasks()  # each releases a lock when its minimum hold is over
 
-    async def acquire(self, lease: Lease) -> None:
-        """Wait for a grant and start renewing it. Whatever the outcome, the caller must call `finish`."""
+    async def acquire(self, *leases: Lease) -> None:
+        """Wait for the grants, one after the other, and renew them. Whatever the outcome, call `finish`."""
+        end = loop_time() + leases[0].claim.wait
+        for i, lease in enumerate(leases):
+            await self._acquire(lease, end)
+            if loss := first_loss(leases[:i]):
+                raise loss
+
+    async def _acquire(self, lease: Lease, end: float) -> None:
         self._check_open()
-        acquisition = self._waits[lease] = Task(Acquisition(self.nodes, self._lanes, lease).run())
+        acquisition = self._waits[lease] = Task(Acquisition(self.nodes, self._lanes, lease, end).run())
         try:
             await acquisition
         except CancelledError:
@@ -51,8 +60,15 @@ class Session:
             self._blocks[lease] = Event()
         self._renewer.add(lease)
 
-    async def finish(self, lease: Lease) -> LostError | None:
-        """Release a lock or withdraw its request. Return the loss if the lock did not last until now."""
+    async def finish(self, *leases: Lease) -> LostError | None:
+        """Release locks or withdraw their requests, all at once. Return a loss if one did not last until now."""
+        if len(leases) == 1:
+            return await self._finish(leases[0])
+        finishing = [Task(self._finish(lease)) for lease in leases]
+        await wait(finishing)
+        return next((loss for task in finishing if (loss := task.result())), None)
+
+    async def _finish(self, lease: Lease) -> LostError | None:
         release = self._free(lease)
         if block := self._blocks.pop(lease, None):
             block.set()
@@ -76,9 +92,33 @@ class Session:
         if not lease.stored:
             return None
         lease.stored = False
+        if loop_time() < lease.hold_until:
+            self._min_holds.start(self._release_later(lease))
+            return self._releases.start(self._leave_to_expire(lease))
         if lease.in_flight:  # the first withdrawal can overtake that request
             self._releases.start(self._release(lease, _OVERTAKE_TIME))
         return self._releases.start(self._release(lease))
+
+    async def _leave_to_expire(self, lease: Lease) -> LostError | None:
+        """Make a lock last for its minimum hold without this process, and keep its expiry from counting as a loss."""
+        claim, owner, token = lease.claim, lease.owner, lease.token
+        try:
+            if lease.deadline < lease.hold_until:  # a slow response has used up part of the lease
+                await self._call(self._release_window, "Extend", claim.extend(owner, token), protocol.term)
+        except LostError as error:
+            return lease.error(error.reason)
+        except DlmError as error:
+            warn("cannot confirm the minimum hold of %r, so the job may run again: %s", claim.key, error)
+        report = Request(claim.planned_expiry(owner, token), dict)
+        with suppress(DlmError):  # the daemon may keep no history, or a proxy may not pass the call
+            await Race(
+                self.nodes, self._release_window, Call("Report", lambda _: report, service="HistoryService")
+            ).run()
+        return None
+
+    async def _release_later(self, lease: Lease) -> None:
+        await sleep(lease.hold_until - loop_time())
+        await self._release(lease)
 
     async def _release(self, lease: Lease, delay: float = 0) -> LostError | None:
         if delay:
@@ -111,16 +151,16 @@ class Session:
     async def get(self, key: str) -> protocol.KeyInfo:
         self._check_open()
         body = {"key": protocol.check_text("key", key, 1, 512)}
-        return await self._read("Get", body, protocol.key_info)
+        return await self._call(self._read_window, "Get", body, protocol.key_info)
 
     async def page(self, prefix: str, after: str) -> tuple[list[protocol.KeyInfo], str]:
         self._check_open()
         body = {"prefix": protocol.check_text("prefix", prefix, 0, 512), "after": after}
-        return await self._read("List", body, protocol.page)
+        return await self._call(self._read_window, "List", body, protocol.page)
 
-    async def _read(self, method: str, body: protocol.Body, parse: Callable[[protocol.Body], T]) -> T:
+    async def _call(self, window: Window, method: str, body: protocol.Body, parse: Callable[[protocol.Body], T]) -> T:
         call = Call(method, lambda _: Request(body, parse))
-        return await self.nodes.retry(lambda: Race(self.nodes, self._read_window, call).run(), lambda: RETRY_TIME)
+        return await self.nodes.retry(lambda: Race(self.nodes, window, call).run(), lambda: RETRY_TIME)
 
     async def close(self, caller: object) -> None:
         """End all waits and locks. A lock whose block still runs is released when the block ends."""
@@ -136,9 +176,19 @@ class Session:
         in_time = await running.wait(blocks, end - running.now())
         while in_time and (releases := [release for release in self._releases if not release.done()]):
             in_time = await running.wait(releases, end - running.now())
+        self._min_holds.cancel()
         self._renewer.requests.cancel()
         self.nodes.surveys.cancel()
         self.transport.close_idle()
+
+    def lose(self, key: str) -> bool:
+        """End a key's locks as if a renewal had found them gone, and return whether it had any."""
+        leases = [lease for lease in self._renewer.leases if lease.claim.key == key and lease.remaining()]
+        for lease in leases:
+            lease.end("gone")
+            self._renewer.notify(lease)
+            lease.on_loss()
+        return bool(leases)
 
     def _check_open(self) -> None:
         if self.closed:

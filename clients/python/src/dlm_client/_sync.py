@@ -3,30 +3,35 @@
 import math
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
 from functools import partial
-from typing import Self
+from typing import Generic, ParamSpec, Self, TypeVar
 
-from ._base import BaseBlock, BaseClient, BaseLock, note_loss, watched_exit
+from ._base import BaseBlock, BaseClient, BaseHold, BaseLock, BaseMultiLock, note_loss, watched_exit
+from ._decorator import hold_during
 from ._errors import LostError
-from ._lease import Lease
+from ._lease import Lease, first_loss
 from ._protocol import Claim, KeyInfo, Leader, leader
 from ._runner import Runner
 from ._session import Session
 from ._threads import MAX_BLOCK, Wakeup
 
+P = ParamSpec("P")
+T = TypeVar("T")
+
 
 class _LossEvent(threading.Event):
     """An event that reads the clock itself, so it is on time even if the background thread is not."""
 
-    def __init__(self, lease: Lease) -> None:
+    def __init__(self, leases: list[Lease]) -> None:
         super().__init__()
-        self._lease, self._waiters = lease, set[Wakeup]()
-        lease.on_loss = partial(_wake_all, self._waiters)
+        self._leases, self._waiters = leases, set[Wakeup]()
+        for lease in leases:
+            lease.on_loss = partial(_wake_all, self._waiters)
 
     def is_set(self) -> bool:
-        return self._lease.loss() is not None
+        return first_loss(self._leases) is not None
 
     def wait(self, timeout: float | None = None) -> bool:
         end = time.monotonic() + (math.inf if timeout is None else timeout)
@@ -34,7 +39,8 @@ class _LossEvent(threading.Event):
         try:
             self._waiters.add(wakeup)
             while not self.is_set() and (left := end - time.monotonic()) > 0:
-                wakeup.wait(min(left, self._lease.remaining() or MAX_BLOCK, MAX_BLOCK))
+                remaining = min(lease.remaining() for lease in self._leases)
+                wakeup.wait(min(left, remaining or MAX_BLOCK, MAX_BLOCK))
         finally:
             self._waiters.discard(wakeup)
         return self.is_set()
@@ -45,15 +51,13 @@ def _wake_all(waiters: set[Wakeup]) -> None:
         wakeup.send()
 
 
-class Lock(BaseLock):
-    """A lock that is renewed until it is released or lost. Any thread may use it."""
-
+class _Hold(BaseHold):
     lost: threading.Event
     """Set when the lock is lost, but not when it is released."""
 
-    def __init__(self, runner: Runner, claim: Claim, block: object) -> None:
-        super().__init__(runner, claim, block)
-        self.lost = _LossEvent(self._lease)
+    def __init__(self, runner: Runner, claims: list[Claim], block: object) -> None:
+        super().__init__(runner, claims, block)
+        self.lost = _LossEvent(self._leases)
 
     def __enter__(self) -> Self:
         """Release the lock at the end of a `with` block, as in `with client.acquire(key):`."""
@@ -88,13 +92,28 @@ class Lock(BaseLock):
             raise
 
     def _leave(self) -> LostError | None:
-        return self._finish().wait(otherwise=self._lease.loss)
+        return self._finish().wait(otherwise=self._loss)
 
 
-class _Block(BaseBlock):
-    def __enter__(self) -> Lock:
+class Lock(_Hold, BaseLock):
+    """A lock that is renewed until it is released or lost. Any thread may use it."""
+
+
+class MultiLock(_Hold, BaseMultiLock):
+    """The locks of several keys. It is lost as soon as one of them is; the others are kept until the release."""
+
+
+H = TypeVar("H", bound=_Hold)
+
+
+class _Block(BaseBlock, Generic[H]):
+    def __init__(self, kind: type[H], runner: Runner, claims: list[Claim]) -> None:
+        super().__init__(runner, claims)
+        self._kind = kind
+
+    def __enter__(self) -> H:
         self._check_unused()
-        self._lock = Lock(self._runner, self._claim, threading.current_thread())
+        self._lock = self._kind(self._runner, self._claims, threading.current_thread())
         self._watch_statement(self._lock)
         return self._lock._take().__enter__()
 
@@ -126,9 +145,10 @@ class Client(BaseClient):
 
         `ttl` is how many seconds the lock outlives a dead holder: by default DLM_TTL, or 30. HeldError is raised
         after `wait` seconds: by default DLM_WAIT, or never; 0 tries once. `shared` takes a read lock. `permits` is
-        the capacity of a semaphore, of which this takes one. `label` is shown as the first part of the owner.
+        the capacity of a semaphore, of which this takes one. `label` is shown as the first part of the owner: by
+        default host:pid.
         """
-        return _Block(self._runner, self._claim(key, ttl, wait, shared, permits, label))
+        return _Block(Lock, self._runner, [self._claim(key, ttl, wait, shared, permits, label)])
 
     def acquire(
         self,
@@ -141,7 +161,49 @@ class Client(BaseClient):
         label: str = "",
     ) -> Lock:
         """Like `lock`, but the caller calls `Lock.release`, or uses the result in a `with` statement."""
-        return Lock(self._runner, self._claim(key, ttl, wait, shared, permits, label), None)._take()
+        return Lock(self._runner, [self._claim(key, ttl, wait, shared, permits, label)], None)._take()
+
+    def lock_all(
+        self, keys: Iterable[str], *, ttl: float | None = None, wait: float | None = None, label: str = ""
+    ) -> AbstractContextManager[MultiLock]:
+        """Hold the locks of up to 64 keys in a `with` block, all or none. `wait` limits the whole call.
+
+        The keys are locked in byte order, so callers that take all their keys in one call cannot deadlock.
+        """
+        return _Block(MultiLock, self._runner, self._claims(keys, ttl, wait, label))
+
+    def acquire_all(
+        self, keys: Iterable[str], *, ttl: float | None = None, wait: float | None = None, label: str = ""
+    ) -> MultiLock:
+        """Like `lock_all`, but the caller calls `MultiLock.release`."""
+        return MultiLock(self._runner, self._claims(keys, ttl, wait, label), None)._take()
+
+    def once(self, key: str, *, min_hold: float, label: str = "") -> AbstractContextManager[Lock]:
+        """Run a `with` block on only one of the hosts that reach it at about the same time.
+
+        The key stays locked for `min_hold` seconds from the start of the block, even if the block fails or the process
+        exits. The others get HeldError at once. UnavailableError is raised after two thirds of `min_hold`.
+        """
+        return _Block(Lock, self._runner, [self._tick(key, min_hold, label)])
+
+    def locked(
+        self,
+        key: str,
+        *,
+        ttl: float | None = None,
+        wait: float | None = None,
+        shared: bool = False,
+        permits: int = 1,
+        label: str = "",
+    ) -> Callable[[Callable[P, T]], Callable[P, T]]:
+        """Decorate a function so that each call holds a lock; see `lock`.
+
+        The key is a format string with the function's parameters, such as "order:{order.id}". Generators and
+        coroutine functions are refused with TypeError, because their bodies run after the call.
+        """
+        self._claim(key, ttl, wait, shared, permits, label)  # so that a wrong argument fails now
+        lock = partial(self.lock, ttl=ttl, wait=wait, shared=shared, permits=permits, label=label)
+        return lambda function: hold_during(function, key, lock)
 
     def lead(
         self, key: str, node_id: str, *, ttl: float = 15, wait: float | None = None
@@ -150,7 +212,7 @@ class Client(BaseClient):
 
         If the lock cannot be renewed, its loss is signalled a fifth of the TTL early, so the work has time to stop.
         """
-        return _Block(self._runner, self._candidacy(key, node_id, ttl, wait))
+        return _Block(Lock, self._runner, [self._candidacy(key, node_id, ttl, wait)])
 
     def leader(self, key: str) -> Leader | None:
         """Return the leader of an election. The result can be stale at once."""
