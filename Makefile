@@ -67,7 +67,7 @@ test-clients: client-tools # the unit tests; the scenarios are Go tests, in test
 	$(npm) test
 
 .PHONY: mutants
-mutants: servers ## check that the tests catch planted bugs; ARGS='-run core/ -v'
+mutants: servers client-tools ## check that the tests catch planted bugs; ARGS='-run core/ -v'
 	go run ./tests/mutants $(ARGS)
 
 .PHONY: precompile

@@ -12,6 +12,9 @@
 // environment variable switches them on. Any other needs its own build, which
 // takes seconds.
 //
+// A mutant of the Python or TypeScript client names a file of its unit tests instead
+// of a package. It is planted in a temporary copy of that client.
+//
 // The command fails if a mutant survives, if its text does not occur exactly
 // once, if it does not compile, or if its test does not run. The tests have no
 // build tag, so `make test` runs each of them, and shows that it passes without

@@ -78,7 +78,7 @@ func run(pattern string, parallel int, verbose, compileOnly bool) error {
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
-				fmt.Printf("FAIL    %s: %v (go test -run '%s' %s)\n%s", m.name, err, m.test, m.pkg, t.output)
+				fmt.Printf("FAIL    %s: %v (test '%s' in %s)\n%s", m.name, err, m.test, m.pkg, t.output)
 				return nil
 			}
 			caught++

@@ -14,11 +14,11 @@ type mutant struct {
 	file string // relative to the root of the repository
 	old  string // must occur exactly once in the file
 	new  string
-	pkg  string // the package of the test, such as "." or "./cmd/dlm"
-	test string // a pattern for go test -run
+	pkg  string // the package of the test, such as "." or "./cmd/dlm"; for a client, the test's file
+	test string // a pattern for go test -run, pytest -k or node --test-name-pattern
 }
 
-var mutants = slices.Concat(coreMutants, clockMutants, patternMutants, commandMutants, patienceMutants, fenceMutants, historyMutants, daemonMutants, dashboardMutants, resumableMutants, credentialMutants, raftMutants, recoveryMutants, memberMutants, slowMutants, overloadMutants, slowStoreMutants, storeMutants, failoverMutants, mysqlMutants, batchMutants, etcdMutants, identityMutants, kubernetesMutants, casMutants, restoreMutants, mysqlSessionMutants, offsetMutants, outcomeMutants, defaultFileMutants)
+var mutants = slices.Concat(coreMutants, clockMutants, patternMutants, commandMutants, patienceMutants, fenceMutants, historyMutants, daemonMutants, dashboardMutants, pythonMutants, typeScriptMutants, resumableMutants, credentialMutants, raftMutants, recoveryMutants, memberMutants, slowMutants, overloadMutants, slowStoreMutants, storeMutants, failoverMutants, mysqlMutants, batchMutants, etcdMutants, identityMutants, kubernetesMutants, casMutants, restoreMutants, mysqlSessionMutants, offsetMutants, outcomeMutants, defaultFileMutants)
 
 // apply returns the content of the mutated file.
 func (m mutant) apply(root string) (string, error) {

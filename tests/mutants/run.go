@@ -59,6 +59,9 @@ func newRunner(root string, mutants []mutant) (*runner, error) {
 // A mutant that the shared build does not catch gets its own. Another mutant may have
 // broken the shared one, or a child process may not have inherited the switch.
 func (r *runner) try(ctx context.Context, m mutant) (trial, error) {
+	if c, ok := m.client(); ok {
+		return c.try(ctx, r.shared.root, m)
+	}
 	if r.switched[m.name] {
 		if t, err := m.runTest(ctx, r.shared); err == nil || errors.Is(err, errTimeout) {
 			return t, err
@@ -76,6 +79,9 @@ func (r *runner) try(ctx context.Context, m mutant) (trial, error) {
 
 // compile builds the mutant's test, which leaves its packages in the build cache.
 func (r *runner) compile(ctx context.Context, m mutant) error {
+	if _, ok := m.client(); ok {
+		return nil // nothing is cached
+	}
 	b := r.shared
 	if !r.switched[m.name] {
 		var err error

@@ -63,7 +63,7 @@ def on_thread_of(client, call):
     done = threading.Event()
     job = client._runner.submit(work)
     job.on_done = done.set
-    assert job.result or done.wait(10), "the client's thread waits for itself"
+    assert job.result or done.wait(5), "the client's thread waits for itself"
     return job.result()
 
 
@@ -208,6 +208,7 @@ def test_gevent(server, imported):
             deadline = lock._leases[0].deadline
             while lock.held and lock._leases[0].deadline == deadline:  # renewed although no greenlet can run
                 monkey.get_original("time", "sleep")(0.01)
+            lock.check()
 
             waiter = gevent.spawn(lambda: attempt(lambda: client.acquire("k")))
             def attempt(call):

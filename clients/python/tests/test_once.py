@@ -77,8 +77,12 @@ async def test_tick_is_skipped_after_two_thirds_of_the_hold(w, fault, min_hold, 
 
 @virtual
 async def test_grant_after_a_pause_of_the_process_is_given_back(w):
-    w.faults = {("a", "TryLock"): lambda _: setattr(get_running_loop(), "now", 41)}
+    def start_after_pause(*grant):
+        get_running_loop().now = 41  # no timer has run yet
+        return start(*grant)
+
     lease = w.lease_for(dlm.Client("dlm://a")._tick("k", 60, "me"))
+    start, lease.start = lease.start, start_after_pause
     with pytest.raises(dlm.UnavailableError, match="may have run the job"):
         await w.take(lease)
     assert w.holders == {}
