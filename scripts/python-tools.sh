@@ -1,11 +1,15 @@
 #!/usr/bin/env bash
 # Installs the Python tools, once, and prints the directory of their programs.
 # All clones share the installation, which is in the user's cache.
+# With the argument "servers", it installs the servers of the long tests instead.
 set -euo pipefail
 
 python=3.12
 # Python packages, by their names on PyPI. Only the released clients that `make compat` runs need h11 and httpx.
 packages=(build=1.6.1 dnspython=2.8.0 gevent=25.9.1 h11=0.16.0 hatchling=1.32.4 httpx=0.28.1 mypy=1.20.0 pip=26.2.1 pytest=9.1.1 ruff=0.16.9)
+if [[ ${1:-} == servers ]]; then
+	packages=(celery=5.6.3 django=6.0.3 fastapi=0.136.3 gevent=25.9.1 gunicorn=25.3.0 pytest=9.1.1 redis=7.4.0 uvicorn=0.48.0)
+fi
 
 # Other versions get another directory, so older checkouts keep working.
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/dlm-test-tools
@@ -14,6 +18,7 @@ dir=$cache/python-$(cksum <<<"$python ${packages[*]}" | cut -d ' ' -f 1)
 install() {
 	rm -rf "$dir"
 	if command -v micromamba >/dev/null; then
+		packages=("${packages[@]/#redis=/redis-py=}")
 		micromamba create -q -y -p "$dir" --override-channels -c conda-forge \
 			"python=$python" "${packages[@]/#build=/python-build=}"
 	else
