@@ -30,6 +30,8 @@ class CancelledError(BaseException):
 
 
 class Timer:
+    __slots__ = ("callback", "when")
+
     def __init__(self, when: float, callback: Callable[[], object]) -> None:
         self.when = when
         self.callback: Callable[[], object] | None = callback  # None once cancelled

@@ -39,6 +39,7 @@ class Nodes:
         self.token_offset = config.token_offset
         self._least_patience, self._transport = config.timeout, transport
         self._nodes: dict[Endpoint, list[Node]] = {endpoint: [] for endpoint in config.endpoints}
+        self._all: list[Node] = []  # of all endpoints, without duplicates
         self._rank: dict[Node, float] = {}  # the lowest is used; the first survey gives negative ones
         self._sequence = itertools.count(1)
         self._clusters: dict[Node, str] = {}
@@ -59,23 +60,20 @@ class Nodes:
         """How long all nodes may be silent before a call fails."""
         return max(RETRY_TIME, 2 * self.patience)
 
-    def _all(self) -> list[Node]:
-        return list(dict.fromkeys(itertools.chain(*self._nodes.values())))
-
     async def connect(self) -> None:
         """Wait for the first survey, after which there is a node to pick."""
-        if not self._ready.done() or not self._all():
+        if not self._ready.done() or not self._all:
             self._survey()
             timeout = self.timeout
             if not await self.running.wait([self._ready], timeout):
                 self._ready.set()
                 raise SilenceError(f"no node responded within {timeout:.3g}s", not_applied=True)
-        if not self._all():
+        if not self._all:
             raise self._unresolved.with_traceback(None)
 
     def pick(self, asked: list[Node]) -> Node:
         """Return the best of the nodes that have been sent a call least often."""
-        node = min(self._all(), key=lambda node: (asked.count(node), self._rank[node]))
+        node = min(self._all, key=lambda node: (asked.count(node), self._rank[node]))
         if asked:
             self._verified.discard(node)
         return node
@@ -98,7 +96,7 @@ class Nodes:
 
         A single node is asked only for a caller that is `waiting`, so that a free key costs one request.
         """
-        if node not in self._verified and (waiting or len(self._all()) > 1):
+        if node not in self._verified and (waiting or len(self._all) > 1):
             with suppress(DlmError):  # a proxy may pass only LockService; a node that is down fails the call too
                 await self._greet(node)
             self._verified.add(node)
@@ -111,7 +109,7 @@ class Nodes:
         return self._clusters.get(node)
 
     def _by_cluster(self) -> dict[str, Node]:
-        return {cluster: node for node in self._all() if (cluster := self._clusters.get(node))}
+        return {cluster: node for node in self._all if (cluster := self._clusters.get(node))}
 
     def _survey(self) -> None:
         """Resolve the hosts in the background, and ask each node for its cluster."""
@@ -126,7 +124,7 @@ class Nodes:
     async def _survey_endpoint(self, endpoint: Endpoint) -> None:
         try:
             await self._resolve(endpoint)
-            if len(self._nodes) > 1 or len(self._all()) > 1:
+            if len(self._nodes) > 1 or len(self._all) > 1:
                 await wait([self.surveys.start(self._probe(node)) for node in self._nodes[endpoint]])
         finally:
             self._surveying.remove(endpoint)
@@ -138,7 +136,7 @@ class Nodes:
         for turn in itertools.count():
             if await self.running.wait([self._ready], self.patience * (1 << turn)):
                 return
-            if len(nodes := self._all()) > 1:
+            if len(nodes := self._all) > 1:
                 self.surveys.start(self._probe(nodes[turn % len(nodes)]))
 
     async def _resolve(self, endpoint: Endpoint) -> None:
@@ -150,6 +148,7 @@ class Nodes:
         finally:
             self._resolving.discard(endpoint)
         self._nodes[endpoint] = nodes
+        self._all = list(dict.fromkeys(itertools.chain(*self._nodes.values())))
         for node in nodes:
             self._rank.setdefault(node, next(self._sequence))  # a node is not preferred until it has responded
 
@@ -197,9 +196,7 @@ class Nodes:
 
     def asked_pause(self, error: Exception, failures: int) -> float:
         """Return the pause that a server has asked for. A node that fails cannot speak for those not yet tried."""
-        if isinstance(error, RateLimitedError) or (
-            isinstance(error, UnavailableError) and failures >= len(self._all())
-        ):
+        if isinstance(error, RateLimitedError) or (isinstance(error, UnavailableError) and failures >= len(self._all)):
             return error.retry_after
         return 0
 
@@ -220,7 +217,7 @@ class Nodes:
             try:
                 return await attempt()
             except (UnavailableError, RateLimitedError, protocol.OldNodeError) as error:
-                count, busy = max(len(self._all()), 1), isinstance(error, RateLimitedError)
+                count, busy = max(len(self._all), 1), isinstance(error, RateLimitedError)
                 # Silence has been hedged to the other nodes, and a busy node is not left.
                 failures += count if busy or isinstance(error, SilenceError) else 1
                 old = old + 1 if isinstance(error, protocol.OldNodeError) else 0

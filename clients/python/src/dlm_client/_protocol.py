@@ -16,6 +16,8 @@ T = TypeVar("T")
 Body = Mapping[str, object]
 
 MAX_TTL = 366 * 86400
+_BLANK, _SURROGATE = re.compile(r"[\x00-\x20\x7f]"), re.compile("[\ud800-\udfff]")
+_DURATION, _TOKEN = re.compile(r"-?[0-9]{1,12}(\.[0-9]+)?s"), re.compile("[0-9]{1,19}")
 _REFUSALS: dict[str, type[errors.DlmError]] = {
     "REASON_INVALID": errors.InvalidError,
     "REASON_UNSUPPORTED": errors.UnsupportedError,
@@ -84,15 +86,14 @@ class KeyInfo:
     waiters: tuple[Waiter, ...]
 
 
-@dataclass(frozen=True)
-class Term:
+class Term(NamedTuple):
     """What a node granted. `valid_for` counts from when the request was sent, and includes the drift margin."""
 
     ttl: float
     valid_for: float
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Claim:
     """The validated arguments of an acquisition."""
 
@@ -108,7 +109,7 @@ class Claim:
     def __post_init__(self) -> None:
         check_text("key", self.key, 1, 512)
         label = "node_id" if self.election else "label"
-        if re.search(r"[\x00-\x20\x7f]", check_text(label, self.label, int(self.election), 128)):
+        if _BLANK.search(check_text(label, self.label, int(self.election), 128)):
             raise errors.InvalidError(f"{label} must be printable text without spaces")
         check_seconds("ttl", self.ttl, 0.001, MAX_TTL)
         check_seconds("wait", self.wait, 0, math.inf)
@@ -143,21 +144,22 @@ def check_seconds(name: str, value: float, least: float, most: float) -> None:
 
 
 def check_text(name: str, text: str, least: int, most: int) -> str:
-    if not isinstance(text, str) or re.search("[\ud800-\udfff]", text) or not least <= len(text.encode()) <= most:
+    if not isinstance(text, str) or _SURROGATE.search(text) or not least <= len(text.encode()) <= most:
         raise errors.InvalidError(f"{name} must be a str of {least} to {most} bytes of UTF-8")
     return text
 
 
 def decode(response: Response) -> Body:
     """Return the body of a successful response, or raise the error that the response reports."""
-    status, retry_after = response.status, _header_seconds(response.retry_after)
+    status = response.status
     try:
         body = json.loads(response.content)
     except ValueError:
         body = None
+    if isinstance(body, dict) and status == 200:
+        return body
+    retry_after = _header_seconds(response.retry_after)
     if isinstance(body, dict):
-        if status == 200:
-            return body
         for detail in _objects(body, "details"):
             if detail.get("type") == "dlm.v1.Error":
                 raise _error(_field(detail, "debug", {}), retry_after)
@@ -298,13 +300,13 @@ def _objects(body: Body, name: str) -> list[Body]:
 
 
 def _seconds(body: Body, name: str) -> float:
-    if not re.fullmatch(r"-?[0-9]{1,12}(\.[0-9]+)?s", text := _field(body, name, "0s")):
+    if not _DURATION.fullmatch(text := _field(body, name, "0s")):
         raise _malformed(name)
     return float(text[:-1])
 
 
 def _token(body: Body) -> int:
-    if not re.fullmatch("[0-9]{1,19}", text := _field(body, "token", "0")):
+    if not _TOKEN.fullmatch(text := _field(body, "token", "0")):
         raise _malformed("token")
     return int(text)
 

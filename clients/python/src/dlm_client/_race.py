@@ -17,17 +17,18 @@ from ._protocol import Body, OldNodeError
 T = TypeVar("T")
 
 _MAX_OPEN = 3  # requests of one call
+_AT_ONCE = 0.01  # a delay before the first request, for which its timers are not worth setting again
 _NODE_FAILURES = UnavailableError, UnauthenticatedError, OldNodeError
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Request(Generic[T]):
     body: Body
     parse: Callable[[Body], T]
     wait: float = 0  # how long the daemon may wait for the key
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Call(Generic[T]):
     method: str
     # Is called just before each request. Its argument says whether that is a hedge: one that follows an open request.
@@ -68,6 +69,7 @@ class Race(Generic[T]):
         self._open: dict[_Attempt, Task[None]] = {}  # the oldest first
         self._asked: list[Node] = []  # the node of each request so far
         self._failures = 0
+        self._began = 0.0
         self._hedge_timers: list[Callable[[], None]] = []
         self._cancel_timeout: Callable[[], None] = lambda: None
         self._result: Future[T] = Future()
@@ -76,6 +78,7 @@ class Race(Generic[T]):
         await self._nodes.connect()  # before the window, so that all calls see a failed survey at once
         async with self._window.calls:
             try:
+                self._began = loop_time()
                 self._set_timeout(0)
                 self._start()
                 return await self._result
@@ -90,7 +93,7 @@ class Race(Generic[T]):
             self._nodes.demote(oldest_hedge.node)
             self._abort(oldest_hedge)
         attempt = _Attempt(self._nodes.pick(self._asked))
-        if any(other.node == attempt.node for other in self._open):
+        if attempt.node in [other.node for other in self._open]:
             self._nodes.close_idle(attempt.node)  # they may be as dead as the connection of the open request
         self._open[attempt] = Task(self._attempt(attempt, len(self._asked)))
         self._asked.append(attempt.node)
@@ -116,7 +119,7 @@ class Race(Generic[T]):
         if self._result.done():  # the caller has been cancelled, and may have withdrawn the request
             raise CancelledError
         request = self._call.prepare(hedge)
-        if not hedge:
+        if not hedge and (request.wait or loop_time() > self._began + _AT_ONCE):
             self._set_timeout(request.wait)
             self._await_response(request.wait)
         method = f"{self._call.service}/{self._call.method}"

@@ -1,6 +1,7 @@
 """Reads an HTTP/1.1 response. A general parser would take more CPU time than the rest of a call."""
 
 import re
+from functools import lru_cache
 
 from ._connection import Connection
 from ._protocol import Response
@@ -28,6 +29,7 @@ async def read_response(connection: Connection) -> tuple[Response, bool]:
     return Response(status, content, headers.get("retry-after", "")), persistent
 
 
+@lru_cache(maxsize=16)  # within a second, a node's responses have few different heads
 def _parse_head(head: str) -> tuple[bool, int, dict[str, str]]:
     first, *lines = head.split("\n")
     if not (match := _STATUS_LINE.fullmatch(first.rstrip())):

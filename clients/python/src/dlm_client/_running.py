@@ -72,18 +72,20 @@ class RunningClock:
 
 class _RunningTimer:
     def __init__(self, clock: RunningClock, at: float, callback: Callable[[], object]) -> None:
-        self._clock, self._at, self._callback = clock, at, callback
+        self._clock, self._at = clock, at
+        self._callback: Callable[[], object] | None = callback  # None once cancelled, so that it forms no cycle
         clock._watch(self)
         self._timer = get_running_loop().call_at(at + clock._stalled, self._check)
 
     def cancel(self) -> None:
         self._clock._watchers.discard(self)
         self._timer.cancel()
+        self._callback = None
 
     def _check(self) -> None:
         due = self._at + self._clock._stalled
         if due > min(loop_time(), self._clock._beat_at):
             self._timer = get_running_loop().call_at(due, self._check)
-        else:
+        elif callback := self._callback:
             self.cancel()
-            self._callback()
+            callback()
