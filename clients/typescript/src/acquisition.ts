@@ -1,15 +1,15 @@
 import { randomBytes } from "node:crypto";
-import { abortable, sleep, until } from "./async";
-import type { Claim } from "./claim";
-import type { Cluster, Lane } from "./cluster";
-import { HeldError, InvalidError, LostError, RateLimitedError, UnavailableError } from "./errors";
-import { Lease } from "./lease";
-import { maxLongPollsPerKey } from "./polls";
-import type { Prepared } from "./race";
-import { type Patience, Retry, retryBudgetMs } from "./retry";
-import { Ticket } from "./ticket";
-import type { LockId, Message, Term, Timing } from "./wire";
-import { decodeGrant, decodeTerm, duration, encodeLock, Failure } from "./wire";
+import { abortable, sleep, until } from "./async.js";
+import type { Claim } from "./claim.js";
+import type { Cluster, Lane } from "./cluster.js";
+import { HeldError, InvalidError, LostError, RateLimitedError, UnavailableError } from "./errors.js";
+import { Lease } from "./lease.js";
+import { maxLongPollsPerKey } from "./polls.js";
+import type { Prepared } from "./race.js";
+import { type Patience, Retry, retryBudgetMs } from "./retry.js";
+import { Ticket } from "./ticket.js";
+import type { LockId, Message, Term, Timing } from "./wire.js";
+import { decodeGrant, decodeTerm, duration, encodeLock, Failure } from "./wire.js";
 
 /** The longest wait of one call. */
 const longPollMs = 2000;

@@ -1,4 +1,4 @@
-import type { Clock } from "./clock";
+import type { Clock } from "./clock.js";
 
 // One listener per signal: Node.js warns of a leak from the eleventh on.
 const callbacks = new WeakMap<AbortSignal, Set<() => void>>();

@@ -1,6 +1,6 @@
-import { InvalidError } from "./errors";
-import type { Settings } from "./settings";
-import type { LeadOptions, LockOptions } from "./types";
+import { InvalidError } from "./errors.js";
+import type { Settings } from "./settings.js";
+import type { LeadOptions, LockOptions } from "./types.js";
 
 /** A validated request for a lock. */
 export interface Claim {

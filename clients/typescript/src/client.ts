@@ -1,17 +1,17 @@
 import { AsyncLocalStorage } from "node:async_hooks";
-import { Acquisition } from "./acquisition";
-import { onAbort, until } from "./async";
-import { checkKey, checkOptions, checkText, type Claim, leadClaim, lockClaim } from "./claim";
-import { systemClock } from "./clock";
-import { Cluster, type Runtime } from "./cluster";
-import { ClosedError, InvalidError, LostError } from "./errors";
-import { Keeper } from "./keeper";
-import type { Grant } from "./lock";
-import type { Prepared } from "./race";
-import { readSettings, type Settings } from "./settings";
-import { HttpTransport } from "./transport";
-import type { CallOptions, KeyInfo, Leader, LeadOptions, Lock, LockOptions, TryOptions } from "./types";
-import { decodeGet, decodePage } from "./wire";
+import { Acquisition } from "./acquisition.js";
+import { onAbort, until } from "./async.js";
+import { checkKey, checkOptions, checkText, type Claim, leadClaim, lockClaim } from "./claim.js";
+import { systemClock } from "./clock.js";
+import { Cluster, type Runtime } from "./cluster.js";
+import { ClosedError, InvalidError, LostError } from "./errors.js";
+import { Keeper } from "./keeper.js";
+import type { Grant } from "./lock.js";
+import type { Prepared } from "./race.js";
+import { readSettings, type Settings } from "./settings.js";
+import { HttpTransport } from "./transport.js";
+import type { CallOptions, KeyInfo, Leader, LeadOptions, Lock, LockOptions, TryOptions } from "./types.js";
+import { decodeGet, decodePage } from "./wire.js";
 
 /** The key of the constructor's second argument, with which tests replace the clock and the network. @internal */
 export const runtimeKey = Symbol("runtime");

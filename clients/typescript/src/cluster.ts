@@ -1,14 +1,14 @@
-import { abortable, sleep, until } from "./async";
-import type { Clock } from "./clock";
-import { ClosedError } from "./errors";
-import { Nodes } from "./nodes";
-import { LongPolls, maxLongPolls } from "./polls";
-import { type Call, Race, Window } from "./race";
-import { Retry, retryBudgetMs } from "./retry";
-import { RunningClock } from "./running";
-import type { Settings } from "./settings";
-import type { Transport } from "./transport";
-import { Failure, type Message } from "./wire";
+import { abortable, sleep, until } from "./async.js";
+import type { Clock } from "./clock.js";
+import { ClosedError } from "./errors.js";
+import { Nodes } from "./nodes.js";
+import { LongPolls, maxLongPolls } from "./polls.js";
+import { type Call, Race, Window } from "./race.js";
+import { Retry, retryBudgetMs } from "./retry.js";
+import { RunningClock } from "./running.js";
+import type { Settings } from "./settings.js";
+import type { Transport } from "./transport.js";
+import { Failure, type Message } from "./wire.js";
 
 export interface Runtime {
   clock: Clock;

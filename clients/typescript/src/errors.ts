@@ -113,6 +113,32 @@ export class ClosedError extends DlmError {
   }
 }
 
+// A program can have several copies of this package: as ESM and as CommonJS, or in a bundle. Each class marks its instances
+// with a global symbol, so that instanceof accepts the errors of every copy. A user's subclass has no mark of its own.
+for (const [name, type] of Object.entries({
+  ClosedError,
+  DlmError,
+  HeldError,
+  InvalidError,
+  LimitError,
+  LostError,
+  PermissionDeniedError,
+  QuotaExceededError,
+  RateLimitedError,
+  ReleasedError,
+  UnauthenticatedError,
+  UnavailableError,
+  UnsupportedError,
+})) {
+  const mark = Symbol.for(`dlm-client.${name}`);
+  Object.defineProperty(type.prototype, mark, { value: true });
+  Object.defineProperty(type, Symbol.hasInstance, {
+    value(this: unknown, value: unknown): boolean {
+      return this === type ? mark in Object(value) : Function.prototype[Symbol.hasInstance].call(this, value);
+    },
+  });
+}
+
 export function messageOf(error: unknown): string {
   return error instanceof Error ? error.message.trim() : String(error);
 }

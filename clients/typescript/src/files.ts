@@ -1,6 +1,6 @@
 import { existsSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { isAbsolute, join, normalize, sep } from "node:path";
-import { codeOf, InvalidError } from "./errors";
+import { codeOf, InvalidError } from "./errors.js";
 
 export type Env = Readonly<Record<string, string | undefined>>;
 

@@ -1,4 +1,4 @@
-export { Client } from "./client";
+export { Client } from "./client.js";
 export {
   ClosedError,
   DlmError,
@@ -14,5 +14,5 @@ export {
   UnauthenticatedError,
   UnavailableError,
   UnsupportedError,
-} from "./errors";
-export type { CallOptions, Holder, KeyInfo, Leader, LeadOptions, Lock, LockOptions, TryOptions, Waiter } from "./types";
+} from "./errors.js";
+export type { CallOptions, Holder, KeyInfo, Leader, LeadOptions, Lock, LockOptions, TryOptions, Waiter } from "./types.js";

@@ -1,9 +1,9 @@
-import type { Cluster } from "./cluster";
-import { LostError, messageOf } from "./errors";
-import type { Lease } from "./lease";
-import { Grant } from "./lock";
-import type { Prepared } from "./race";
-import { decodeRenewals, decodeTerm, encodeLock, Failure, type LockId, nodeFailure, type Term } from "./wire";
+import type { Cluster } from "./cluster.js";
+import { LostError, messageOf } from "./errors.js";
+import type { Lease } from "./lease.js";
+import { Grant } from "./lock.js";
+import type { Prepared } from "./race.js";
+import { decodeRenewals, decodeTerm, encodeLock, Failure, type LockId, nodeFailure, type Term } from "./wire.js";
 
 /** This many locks fit into a request, however long their keys are. */
 const batchSize = 64;

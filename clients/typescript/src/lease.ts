@@ -1,5 +1,5 @@
-import { askedMs, backoffMs, pauseMs } from "./retry";
-import type { Failure, Term } from "./wire";
+import { askedMs, backoffMs, pauseMs } from "./retry.js";
+import type { Failure, Term } from "./wire.js";
 
 /** The shortest pause before a second retry. */
 const minPauseMs = 5;

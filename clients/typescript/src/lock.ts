@@ -1,9 +1,9 @@
-import { until } from "./async";
-import type { Cluster } from "./cluster";
-import { ClosedError, LimitError, type LossReason, LostError, messageOf, ReleasedError, UnavailableError } from "./errors";
-import type { Lease } from "./lease";
-import type { Lock } from "./types";
-import { encodeLock, type LockId } from "./wire";
+import { until } from "./async.js";
+import type { Cluster } from "./cluster.js";
+import { ClosedError, LimitError, type LossReason, LostError, messageOf, ReleasedError, UnavailableError } from "./errors.js";
+import type { Lease } from "./lease.js";
+import type { Lock } from "./types.js";
+import { encodeLock, type LockId } from "./wire.js";
 
 /** How long release waits for the store. */
 const releaseTimeoutMs = 5000;

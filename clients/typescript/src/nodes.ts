@@ -1,11 +1,11 @@
-import type { Clock } from "./clock";
-import { UnavailableError } from "./errors";
-import { retryBudgetMs } from "./retry";
-import type { Settings } from "./settings";
-import { survey } from "./survey";
-import { addressOf, type Target, type Transport } from "./transport";
-import type { Endpoint } from "./url";
-import { decodeInfo, decodeResponse, Failure, type Message, type NodeInfo, shiftTokens } from "./wire";
+import type { Clock } from "./clock.js";
+import { UnavailableError } from "./errors.js";
+import { retryBudgetMs } from "./retry.js";
+import type { Settings } from "./settings.js";
+import { survey } from "./survey.js";
+import { addressOf, type Target, type Transport } from "./transport.js";
+import type { Endpoint } from "./url.js";
+import { decodeInfo, decodeResponse, Failure, type Message, type NodeInfo, shiftTokens } from "./wire.js";
 
 /** The longest response time to which the timeouts adapt. */
 const maxSlownessMs = 5000;

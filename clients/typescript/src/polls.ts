@@ -1,4 +1,4 @@
-import { Gate } from "./async";
+import { Gate } from "./async.js";
 
 export const maxLongPolls = 128;
 /** Waiters further back in a key's queue are not granted soon, and move up as the others are. */

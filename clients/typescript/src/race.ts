@@ -1,10 +1,10 @@
-import { Gate, onAbort } from "./async";
-import type { Clock } from "./clock";
-import { LostError } from "./errors";
-import type { Nodes } from "./nodes";
-import { askedMs, pauseMs } from "./retry";
-import type { Target } from "./transport";
-import { Failure, type Message, nodeFailure } from "./wire";
+import { Gate, onAbort } from "./async.js";
+import type { Clock } from "./clock.js";
+import { LostError } from "./errors.js";
+import type { Nodes } from "./nodes.js";
+import { askedMs, pauseMs } from "./retry.js";
+import type { Target } from "./transport.js";
+import { Failure, type Message, nodeFailure } from "./wire.js";
 
 /** How many requests of one call may be open. */
 const maxOpen = 3;

@@ -1,4 +1,4 @@
-import type { Failure } from "./wire";
+import type { Failure } from "./wire.js";
 
 /** How long a call is retried. It covers an election. */
 export const retryBudgetMs = 10_000;

@@ -1,4 +1,4 @@
-import type { Clock } from "./clock";
+import type { Clock } from "./clock.js";
 
 /** The most that a stall of any length adds to the running time. */
 const beatMs = 250;

@@ -1,7 +1,7 @@
-import { InvalidError } from "./errors";
-import { type Env, namedFile, oneLine, reloading } from "./files";
-import { type TlsSource, tlsSource } from "./tls";
-import { type Endpoint, type ParsedUrl, parseUrl } from "./url";
+import { InvalidError } from "./errors.js";
+import { type Env, namedFile, oneLine, reloading } from "./files.js";
+import { type TlsSource, tlsSource } from "./tls.js";
+import { type Endpoint, type ParsedUrl, parseUrl } from "./url.js";
 
 /** What the URL and the environment say. Secrets are behind functions, so that inspecting it shows none. */
 export interface Settings {

@@ -1,9 +1,9 @@
-import { onAbort, until } from "./async";
-import type { Clock } from "./clock";
-import { InvalidError, messageOf, UnavailableError } from "./errors";
-import { addressOf, type Target } from "./transport";
-import type { Endpoint } from "./url";
-import { Failure, type NodeInfo, nodeFailure } from "./wire";
+import { onAbort, until } from "./async.js";
+import type { Clock } from "./clock.js";
+import { InvalidError, messageOf, UnavailableError } from "./errors.js";
+import { addressOf, type Target } from "./transport.js";
+import type { Endpoint } from "./url.js";
+import { Failure, type NodeInfo, nodeFailure } from "./wire.js";
 
 /** How long other nodes may take once one has responded. */
 const graceMs = 200;

@@ -1,9 +1,9 @@
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { isIP } from "node:net";
 import { checkServerIdentity, type ConnectionOptions, createSecureContext, rootCertificates, type SecureContext } from "node:tls";
-import { InvalidError, messageOf } from "./errors";
-import { type Env, fileError, namedFile, readIfPossible, reloading } from "./files";
-import type { ParsedUrl } from "./url";
+import { InvalidError, messageOf } from "./errors.js";
+import { type Env, fileError, namedFile, readIfPossible, reloading } from "./files.js";
+import type { ParsedUrl } from "./url.js";
 
 /** Returns the options for one new connection to a host, from the current contents of the files. */
 export type TlsSource = (host: string) => ConnectionOptions;

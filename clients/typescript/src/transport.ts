@@ -3,10 +3,10 @@ import * as http from "node:http";
 import * as https from "node:https";
 import { isIP, isIPv6, type Socket } from "node:net";
 import { connect } from "node:tls";
-import { codeOf, messageOf, UnavailableError } from "./errors";
-import type { Settings } from "./settings";
-import type { Endpoint } from "./url";
-import { Failure, type Message, type Response } from "./wire";
+import { codeOf, messageOf, UnavailableError } from "./errors.js";
+import type { Settings } from "./settings.js";
+import type { Endpoint } from "./url.js";
+import { Failure, type Message, type Response } from "./wire.js";
 
 /** One address of an endpoint. */
 export interface Target {

@@ -1,6 +1,6 @@
 import { isIPv6 } from "node:net";
 import { posix } from "node:path";
-import { InvalidError } from "./errors";
+import { InvalidError } from "./errors.js";
 
 /** A host of the URL. An SRV name has port 0. */
 export interface Endpoint {

@@ -11,8 +11,8 @@ import {
   UnauthenticatedError,
   UnavailableError,
   UnsupportedError,
-} from "./errors";
-import type { KeyInfo } from "./types";
+} from "./errors.js";
+import type { KeyInfo } from "./types.js";
 
 export type Message = Readonly<Record<string, unknown>>;
 

@@ -10,35 +10,14 @@ import * as https from "node:https";
 import { type AddressInfo, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { json } from "node:stream/consumers";
-import { after, test, type TestContext } from "node:test";
+import { after, test } from "node:test";
 import { TLSSocket } from "node:tls";
 import { promisify } from "node:util";
 import { Client } from "../src";
-import type { Message } from "../src/wire";
-import { healthy } from "./fake";
+import { serve } from "./server";
 
 const dir = mkdtempSync(join(tmpdir(), "dlm-"));
 after(() => rmSync(dir, { recursive: true }));
-
-/** Serves as a healthy daemon, unless `intercept` returns true. Returns HOST:PORT. */
-async function serve(
-  t: TestContext,
-  server: http.Server,
-  intercept: (method: string, request: http.IncomingMessage, response: http.ServerResponse) => boolean,
-): Promise<string> {
-  server.on("request", (request: http.IncomingMessage, response: http.ServerResponse) => {
-    const method = request.url?.replace(/.*\//, "") ?? "";
-    if (intercept(method, request, response)) return;
-    json(request).then(
-      (body) => response.end(JSON.stringify(healthy({ at: 0, host: "a", method, body: body as Message }).body)),
-      () => response.destroy(),
-    );
-  });
-  await once(server.listen(0, "127.0.0.1"), "listening");
-  t.after(() => server.close().closeAllConnections());
-  return `127.0.0.1:${(server.address() as AddressInfo).port}`;
-}
 
 const imports = {
   "esm.mjs": `import { Client } from ${JSON.stringify(require.resolve("../src"))};`,
