@@ -5,6 +5,7 @@ import { checkKey, checkOptions, checkText, type Claim, leadClaim, lockClaim } f
 import { systemClock } from "./clock.js";
 import { Cluster, type Runtime } from "./cluster.js";
 import { ClosedError, InvalidError, LostError } from "./errors.js";
+import { serializable } from "./json.js";
 import { Keeper } from "./keeper.js";
 import type { Grant } from "./lock.js";
 import type { Prepared } from "./race.js";
@@ -85,7 +86,7 @@ export class Client implements AsyncDisposable {
   /** Returns the current leader of an election. A dead leader is reported until its lease expires. */
   async leader(key: string, options: CallOptions = {}): Promise<Leader | undefined> {
     const holder = (await this.get(key, options)).holders.at(-1);
-    return holder && { nodeId: holder.owner.replace(/\/[^/]*$/, ""), term: holder.token };
+    return holder && serializable({ nodeId: holder.owner.replace(/\/[^/]*$/, ""), term: holder.token });
   }
 
   /** Returns the holders and waiters of a key. */

@@ -1,6 +1,11 @@
 /** The base class of all errors of this package. */
 export class DlmError extends Error {
   override name = "DlmError";
+
+  /** Adds the message, which JSON.stringify leaves out of other errors. */
+  toJSON(): Record<string, unknown> {
+    return { ...Object.fromEntries(Object.entries(this)), message: this.message };
+  }
 }
 
 /** An argument, the URL or a file that it names is wrong. Retrying will not help. */
@@ -50,7 +55,7 @@ export class LostError extends DlmError {
   }
 
   /** Lets loggers serialize the error: JSON.stringify refuses a bigint. */
-  toJSON(): Record<string, string> {
+  override toJSON(): Record<string, string> {
     return { name: this.name, message: this.message, key: this.key, token: String(this.token), reason: this.reason };
   }
 }

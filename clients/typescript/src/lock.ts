@@ -1,6 +1,7 @@
 import { until } from "./async.js";
 import type { Cluster } from "./cluster.js";
 import { ClosedError, LimitError, type LossReason, LostError, messageOf, ReleasedError, UnavailableError } from "./errors.js";
+import { serializable } from "./json.js";
 import type { Lease } from "./lease.js";
 import type { Lock } from "./types.js";
 import { encodeLock, type LockId } from "./wire.js";
@@ -51,7 +52,7 @@ export class Grant {
     });
     const remainingMs = (): number => (this.ended() ? 0 : Math.max(this.lease.deadline - this.cluster.clock.now(), 0));
     const release = (): Promise<void> => this.release();
-    return {
+    return serializable({
       ...this.id,
       signal,
       get held() {
@@ -63,7 +64,7 @@ export class Grant {
       check,
       release,
       [Symbol.asyncDispose]: release,
-    };
+    });
   }
 
   #end(reason: LostError | ReleasedError): void {

@@ -12,6 +12,7 @@ import {
   UnavailableError,
   UnsupportedError,
 } from "./errors.js";
+import { serializable } from "./json.js";
 import type { KeyInfo } from "./types.js";
 
 export type Message = Readonly<Record<string, unknown>>;
@@ -224,13 +225,9 @@ function decodeKeyInfo(info: Message): KeyInfo {
   return {
     key: text(info.key),
     permits: Number(info.permits ?? 0),
-    holders: list(info.holders).map((h) => ({
-      ...party(h),
-      token: token(h.token),
-      ttlMs: ms(h.ttl),
-      heldMs: ms(h.held),
-      remainingMs: ms(h.remaining),
-    })),
+    holders: list(info.holders).map((h) =>
+      serializable({ ...party(h), token: token(h.token), ttlMs: ms(h.ttl), heldMs: ms(h.held), remainingMs: ms(h.remaining) }),
+    ),
     waiters: list(info.waiters).map((w) => ({ ...party(w), waitingMs: ms(w.waiting) })),
   };
 }
