@@ -44,8 +44,11 @@ export class Acquisition {
   #leaveLongPolls = (): void => undefined;
   /** Ends the pause between two short polls. */
   #wake = (): void => undefined;
-  /** Whether to ask for the whole TTL in one call, because a provisional grant has lapsed before it could be confirmed. */
-  #direct = false;
+  /**
+   * Why the next call is a TryLock, which grants the whole TTL at once but does not queue. The first call is one, so that a
+   * free key takes one request. So are those after a provisional grant has lapsed before it could be confirmed.
+   */
+  #direct: "first" | "lapsed" | undefined = "first";
   #lateGrants = 0;
 
   constructor(
@@ -84,11 +87,14 @@ export class Acquisition {
       } catch (failure) {
         if (!(failure instanceof Failure)) throw failure;
         const now = cluster.clock.now();
-        this.#stored ||= failure.inDoubt || (this.#inFlight && claim.waitMs > 0);
+        const first = this.#direct === "first";
+        this.#stored ||= failure.inDoubt || (this.#inFlight && claim.waitMs > 0 && !first);
         this.#inFlight = false;
+        // A repeat is an Acquire: if it arrives late, its grant is provisional and does not block the key for a TTL.
+        if (first) this.#direct = undefined;
         if (failure.error instanceof HeldError) {
           if (now >= this.#end) throw failure.error;
-          await this.#awaitTurn(failure.timing);
+          if (!first) await this.#awaitTurn(failure.timing);
           retry = new Retry();
           continue;
         }
@@ -105,7 +111,7 @@ export class Acquisition {
     const { clock, longPolls } = this.cluster;
     const now = clock.now();
     this.#ticket.refreshed(Math.min(now, this.#waitEnds), resumeWithinMs);
-    this.#direct = false;
+    this.#direct = undefined;
     // A waiter that has lost its place leaves its long polls to those that are now ahead of it.
     const queuedAnew = this.#lane === "acquire" || position > this.#position + maxLongPollsPerKey;
     this.#position = position;
@@ -171,7 +177,7 @@ export class Acquisition {
     this.#stored = true;
     if (cluster.nodes.tokenOffset > 0n && id.token > Number.MAX_SAFE_INTEGER)
       throw new InvalidError(`with token_offset, the token ${id.token} reaches 2^53; lower token_offset`);
-    // The daemon grants for a few seconds at most, in case the caller is gone. A renewal confirms the grant for the whole TTL.
+    // Acquire grants for a few seconds at most, in case the caller is gone. A renewal confirms the grant for the whole TTL.
     let confirmed = term;
     const leftMs = (): number => term.sent + term.validForMs - cluster.clock.now();
     if (term.ttlMs < claim.ttlMs || leftMs() < (claim.ttlMs * 3) / 4) {
@@ -180,7 +186,7 @@ export class Acquisition {
         confirmed = await cluster.attempt("confirm", { method: "Extend", prepare, signal });
       } catch (failure) {
         if (!(failure instanceof Failure && failure.error instanceof LostError)) throw failure;
-        this.#direct = term.ttlMs < claim.ttlMs && leftMs() <= 0;
+        this.#direct = term.ttlMs < claim.ttlMs && leftMs() <= 0 ? "lapsed" : undefined;
         return undefined;
       }
     }

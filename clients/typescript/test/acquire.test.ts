@@ -1,15 +1,25 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import * as dlm from "../src";
-import { healthy, held, ok, outdated, refusal, type Reply, reset, silent, term, World } from "./fake";
+import { acquires, healthy, held, ok, outdated, refusal, type Reply, reset, silent, term, World } from "./fake";
 
 const requestIds = (world: World): Set<unknown> => new Set(world.seen.map(({ body }) => body.requestId).filter(Boolean));
 
+for (const method of ["lock", "tryLock"] as const) {
+  test(`an uncontended pair with ${method} is two requests, and has the whole TTL`, async () => {
+    const world = new World();
+    const lock = await world.client[method]("k");
+    assert.equal(lock.remainingMs, 29_700);
+    await lock.release();
+    assert.deepEqual(world.seen.map(({ method }) => method).slice(3), ["TryLock", "Release"]);
+  });
+}
+
 test("a provisional grant is confirmed before it is returned", async () => {
-  const world = new World();
-  const lock = await world.client.tryLock("k", { ttlMs: 30_000, permits: 3, label: "job" });
+  const world = new World().contended();
+  const lock = await world.client.lock("k", { ttlMs: 30_000, permits: 3, label: "job" });
   const [requestId] = requestIds(world);
-  assert.deepEqual(world.bodies("Acquire"), [{ key: "k", requestId, label: "job", ttl: "30.000s", wait: "0.000s", permits: 3 }]);
+  assert.deepEqual(world.bodies("Acquire"), [{ key: "k", requestId, label: "job", ttl: "30.000s", wait: "0.001s", permits: 3 }]);
   assert.deepEqual([world.calls("Extend"), lock.remainingMs], [["a@0"], 29_700]);
   await world.client.lock("k", { shared: true });
   assert.equal(world.bodies("Acquire")[1]?.mode, "MODE_SHARED");
@@ -17,7 +27,7 @@ test("a provisional grant is confirmed before it is returned", async () => {
 });
 
 test("a grant that is lost before its confirmation is requested again", async () => {
-  const world = new World();
+  const world = new World().contended();
   world.next("Extend", refusal("LOST"));
   assert.equal((await world.client.lock("k")).held, true);
   assert.deepEqual([world.calls("Acquire").length, requestIds(world).size], [2, 1]);
@@ -33,7 +43,7 @@ test("a lock that expires in transit is never returned", async () => {
 });
 
 test("a wait is a series of short calls with one id, and is withdrawn when it is over", async () => {
-  const world = new World();
+  const world = new World().contended();
   world.script = (request) => (request.method === "Acquire" ? held(request) : undefined);
   const result = world.watch(world.client.lock("k", { waitMs: 5000, label: "job" }));
   await world.clock.runTo(9000);
@@ -45,18 +55,20 @@ test("a wait is a series of short calls with one id, and is withdrawn when it is
 test("a refused try needs no withdrawal, unless an earlier attempt has an unknown outcome", async () => {
   for (const before of [[], [reset]]) {
     const world = new World();
-    world.next("Acquire", ...before, refusal("HELD"));
+    const replies = [...before, refusal("HELD")];
+    world.script = (request) => (acquires(request) ? replies.shift() : undefined);
     await assert.rejects(world.client.tryLock("k"), dlm.HeldError);
     assert.equal(world.calls("Release").length, before.length);
   }
 });
 
 for (const [during, method] of [
+  ["the first try", "TryLock"],
   ["a wait", "Acquire"],
   ["the confirmation", "Extend"],
 ] as const) {
   test(`an abort during ${during} withdraws the request`, async () => {
-    const world = new World();
+    const world = method === "TryLock" ? new World() : new World().contended();
     const controller = new AbortController();
     world.next(method, silent);
     const result = world.watch(world.client.lock("k", { signal: controller.signal }));
@@ -64,7 +76,7 @@ for (const [during, method] of [
     controller.abort("stop");
     await world.clock.runTo(350);
     assert.deepEqual(result, { at: 100, error: "stop" });
-    assert.deepEqual(world.calls("Release"), method === "Acquire" ? ["a@100", "a@350"] : ["a@100"]);
+    assert.deepEqual(world.calls("Release"), method === "Extend" ? ["a@100"] : ["a@100", "a@350"]);
     assert.deepEqual([requestIds(world).size, world.busy], [1, false]);
   });
 }
@@ -79,13 +91,13 @@ test("an abort at any step gives either a lock or a withdrawal", async () => {
     controller.abort();
     await world.clock.runTo(300);
     const count = (method: string): string => (world.calls(method).length > 0 ? method : "-");
-    outcomes.add(`${count("Acquire")} ${count("Release")} ${result.value?.held ? "held" : "rejected"}`);
+    outcomes.add(`${count("TryLock")} ${count("Release")} ${result.value?.held ? "held" : "rejected"}`);
   }
-  assert.deepEqual([...outcomes], ["- - rejected", "Acquire Release rejected", "Acquire - held"]);
+  assert.deepEqual([...outcomes], ["- - rejected", "TryLock Release rejected", "TryLock - held"]);
 });
 
 test("a waiter leaves a silent node in time to keep its place", async () => {
-  const world = new World("dlm://a,b?timeout=1m");
+  const world = new World("dlm://a,b?timeout=1m").contended();
   world.next("Acquire", refusal("HELD", { held: { resumeWithin: "1.2s" } }), silent);
   const result = world.watch(world.client.lock("k"));
   await world.clock.runTo(1000);
@@ -95,7 +107,7 @@ test("a waiter leaves a silent node in time to keep its place", async () => {
 
 test("a wait outlasts an outage, up to its own limit", async () => {
   const world = new World();
-  world.script = ({ at, method }) => (method === "Acquire" && at < 60_000 ? { status: 504, body: "<html>" } : undefined);
+  world.script = (request) => (acquires(request) && request.at < 60_000 ? { status: 504, body: "<html>" } : undefined);
   const [unlimited, limited] = [world.watch(world.client.lock("k")), world.watch(world.client.lock("k", { waitMs: 20_250 }))];
   await world.clock.runTo(61_000);
   assert.deepEqual([unlimited.at, unlimited.value?.held], [60_250, true]);
@@ -130,23 +142,23 @@ const refusals: [Reply, typeof dlm.DlmError, string[]][] = [
 for (const [reply, type, calls] of refusals) {
   test(`a refusal ends a wait with ${type.name} after ${calls.length} calls`, async () => {
     const world = new World();
-    world.script = ({ method }) => (method === "Acquire" ? reply : undefined);
+    world.script = (request) => (acquires(request) ? reply : undefined);
     const result = world.watch(world.client.lock("k"));
     await world.clock.runTo(1000);
     assert.ok(result.error instanceof type);
-    assert.deepEqual(world.calls("Acquire"), calls);
+    assert.deepEqual([...world.calls("TryLock"), ...world.calls("Acquire")], calls);
   });
 }
 
 test("a rate limit is retried on the same node", async () => {
-  const world = new World();
+  const world = new World().contended();
   world.next(
     "Acquire",
     refusal("RATE_LIMITED"),
     refusal("GRANTS_PAUSED"),
     ok({ key: "k", owner: "o", token: "1", ...term(3000) }),
   );
-  const result = world.watch(world.client.tryLock("k", { ttlMs: 3000 }));
+  const result = world.watch(world.client.lock("k", { ttlMs: 3000 }));
   await world.clock.runTo(150);
   assert.deepEqual([world.calls("Acquire"), result.value?.remainingMs], [["a@0", "a@50", "a@150"], 2970]);
 });
@@ -155,7 +167,7 @@ test("nodes of different clusters are refused", async () => {
   const world = new World();
   world.script = ({ host, method }) => (method === "Info" ? ok({ properties: {}, available: true, clusterId: host }) : undefined);
   await assert.rejects(world.client.lock("k"), /InvalidError.*belong to different clusters/);
-  assert.deepEqual(world.calls("Acquire"), []);
+  assert.deepEqual(world.calls("TryLock"), []);
 });
 
 test("the client does not fail over to another cluster", async () => {
@@ -165,7 +177,7 @@ test("the client does not fail over to another cluster", async () => {
   const result = world.watch(world.client.tryLock("x"));
   await world.clock.runTo(11_250);
   assert.match(String(result.error), /is not in the cluster/);
-  assert.deepEqual(world.calls("Acquire"), ["a@0", "a@0"]);
+  assert.deepEqual([world.calls("TryLock"), world.calls("Acquire")], [["a@0", "a@0"], []]);
 });
 
 for (const [url, replaced, fails] of [
@@ -175,7 +187,7 @@ for (const [url, replaced, fails] of [
 ] as const) {
   test(`a waiter at ${url} learns that ${replaced} returned as a new cluster`, async (t) => {
     const warn = t.mock.method(process, "emitWarning", () => undefined);
-    const world = new World(url);
+    const world = new World(url).contended();
     world.script = (request) => (request.method === "Acquire" ? held(request) : undefined);
     const waiter = world.watch(world.client.lock("k"));
     await world.clock.runTo(1000);
@@ -193,7 +205,7 @@ for (const [url, replaced, fails] of [
 test("token_offset is added to tokens, and removed from requests", async () => {
   const world = new World("dlm://a?token_offset=1000");
   world.script = ({ method, body }) =>
-    method === "Acquire" ? ok({ key: body.key, owner: "me/1", token: "7", ...term(3000) }) : undefined;
+    method === "TryLock" ? ok({ key: body.key, owner: "me/1", token: "7", ...term(3000) }) : undefined;
   const locks = [await world.client.lock("a", { ttlMs: 3000 }), await world.client.lock("b", { ttlMs: 3000 })];
   await world.clock.runTo(1500);
   for (const lock of locks) await lock.release();
@@ -204,7 +216,7 @@ test("token_offset is added to tokens, and removed from requests", async () => {
 
 test("a token that token_offset takes to 2^53 is given back", async () => {
   const world = new World("dlm://a?token_offset=9000000000000000");
-  world.next("Acquire", ok({ key: "k", owner: "me/1", token: "7199254740992", ...term(3000) }));
+  world.next("TryLock", ok({ key: "k", owner: "me/1", token: "7199254740992", ...term(3000) }));
   await assert.rejects(world.client.lock("k"), /InvalidError.*lower token_offset/);
   assert.deepEqual(world.calls("Release"), ["a@0"]);
 });

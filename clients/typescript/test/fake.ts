@@ -73,11 +73,14 @@ export function refusal(reason: string, fields: object = {}, delay = 0): Reply {
   return { status: 400, body: { code: "any", details: [{ type: "dlm.v1.Error", debug }] }, delay };
 }
 
+/** Reports whether the request asks for a lock. */
+export const acquires = ({ method }: Seen): boolean => method === "TryLock" || method === "Acquire";
+
 export const millis = (duration: unknown): number => Math.round(parseFloat(String(duration)) * 1000);
 
 /** Responds as the daemon does to a waiter: at the end of the call's wait. */
 export function held({ body }: Seen): Reply {
-  return refusal("HELD", { held: { holder: "other/1", remaining: "4s", resumeWithin: "5s" } }, millis(body.wait));
+  return refusal("HELD", { held: { holder: "other/1", remaining: "4s", resumeWithin: "5s" } }, millis(body.wait) || 0);
 }
 
 /** A term with the daemon's drift margin of 1 %. */
@@ -91,7 +94,7 @@ export function healthy({ host, method, body }: Seen): Reply {
     case "Acquire":
       return ok({ key: body.key, owner: "me/1", token: "9007199254740993", ...term(Math.min(millis(body.ttl), 7500)) });
     case "TryLock":
-      return ok({ key: body.key, owner: "me/1", token: "9007199254740994", ...term(millis(body.ttl)) });
+      return ok({ key: body.key, owner: "me/1", token: "9007199254740993", ...term(millis(body.ttl)) });
     case "Extend":
       return ok(body.locks ? { results: (body.locks as Message[]).map(({ ttl }) => term(millis(ttl))) } : term(millis(body.ttl)));
     default:
@@ -105,11 +108,18 @@ export class World implements Transport {
   readonly client: Client;
   readonly closedIdle: string[] = [];
   open = 0;
+  #contended = false;
   /** Overrides the healthy response, unless it returns undefined. */
   script: (request: Seen) => Reply | undefined = () => undefined;
 
   constructor(url = "dlm://a,b,c") {
     this.client = new Client(url, { [runtimeKey]: { clock: this.clock, transport: this } });
+  }
+
+  /** Makes each key look held to the TryLock with which an acquisition begins, so that it goes on to Acquire. */
+  contended(): this {
+    this.#contended = true;
+    return this;
   }
 
   /** Gives these replies to the next calls of a method. */
@@ -149,7 +159,8 @@ export class World implements Transport {
     const request = { at: this.clock.time, host: target.host, method: method.replace(/.*\//, ""), body };
     this.seen.push(request);
     this.open++;
-    const { status, body: content, delay, retryAfter } = this.script(request) ?? healthy(request);
+    const refused = this.#contended && request.method === "TryLock" ? refusal("HELD") : undefined;
+    const { status, body: content, delay, retryAfter } = refused ?? this.script(request) ?? healthy(request);
     return new Promise<Response>((resolve, reject) => {
       const respond = (): void => {
         if (status === 0) reject(nodeFailure("connection reset"));

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ClosedError, type Lock, LostError, PermissionDeniedError, ReleasedError } from "../src";
-import { healthy, held, ok, outdated, refusal, type Reply, reset, silent, term, World } from "./fake";
+import { acquires, healthy, held, ok, outdated, refusal, type Reply, reset, silent, term, World } from "./fake";
 
 const lost = (reason: string) => (error: unknown) => error instanceof LostError && error.reason === reason;
 
@@ -143,7 +143,7 @@ test("locks are renewed one by one on a daemon that has no batches", async () =>
 test("thousands of waits do not delay a renewal", async () => {
   const world = new World();
   await world.client.lock("k", { ttlMs: 3000 });
-  world.script = (request) => (request.method === "Acquire" ? held(request) : undefined);
+  world.script = (request) => (acquires(request) ? held(request) : undefined);
   for (let i = 0; i < 2000; i++) void world.client.lock(`busy${i}`);
   await world.clock.runTo(1000);
   assert.equal(world.open, 128);
@@ -228,7 +228,7 @@ test("withLock reports the function's outcome and a loss", async () => {
 test("close withdraws waits, releases locks, and keeps a function's lock until it returns", async () => {
   const world = new World();
   const { client, clock } = world;
-  world.script = (request) => (request.method === "Acquire" && request.body.key === "busy" ? held(request) : undefined);
+  world.script = (request) => (acquires(request) && request.body.key === "busy" ? held(request) : undefined);
   const plain = await client.lock("plain", { ttlMs: 3000 });
   const wait = world.watch(client.lock("busy"));
   const section = world.watch(
@@ -301,7 +301,7 @@ test("a leader is notified a grace period early, and resigns only when its funct
   );
   world.script = (request) => (request.method === "Extend" ? silent : healthy(request));
   await world.clock.runTo(3000);
-  assert.equal(world.bodies("Acquire")[0]?.label, "eu/1");
+  assert.equal(world.bodies("TryLock")[0]?.label, "eu/1");
   assert.equal(aborted.at, 2970 - 600);
   assert.deepEqual(
     world.seen.filter(({ method }) => method === "Release").map(({ at }) => at),

@@ -41,7 +41,7 @@ for (const [name, line] of Object.entries(imports)) {
     writeFileSync(join(dir, name), line + program);
     const output = await promisify(execFile)(process.execPath, [join(dir, name)], { timeout: 25_000 });
     assert.deepEqual({ ...output }, { stdout: "LostError\n", stderr: "" });
-    assert.deepEqual(seen.slice(0, 3), ["Info", "Acquire", "Extend"]);
+    assert.deepEqual(seen.slice(0, 3), ["Info", "TryLock", "Extend"]);
   });
 }
 
@@ -53,7 +53,7 @@ test("a stale connection and a truncated response are retried", async (t) => {
     paths.add(url?.replace(/\/dlm\.v1.*/, ""));
     if (used.has(socket)) return Boolean(socket.resetAndDestroy());
     if (method === "Extend" || method === "Release") used.add(socket);
-    if (method !== "Acquire" || truncated) return false;
+    if (method !== "TryLock" || truncated) return false;
     response.writeHead(200, { "content-length": 100 }).write("{", () => socket.destroy());
     return (truncated = true);
   });
@@ -70,7 +70,7 @@ test("a renewal has its own connection while many calls wait", { timeout: 60_000
   let busy = false;
   const address = await serve(t, http.createServer(), (method, { socket }) => {
     if (method === "Extend" && waiting.size >= 32) renewed(waiting.has(socket));
-    return busy && method === "Acquire" && Boolean(waiting.add(socket));
+    return busy && method === "TryLock" && Boolean(waiting.add(socket));
   });
   const client = new Client(`dlm://${address}?timeout=1m`);
   const lock = await client.lock("k", { ttlMs: 6000 });

@@ -114,7 +114,7 @@ test("the jitter of renewals is drawn once for each batch", async () => {
   const draws = [0.5, 0.2];
   world.clock.random = () => draws.shift() ?? 0;
   await world.clock.runTo(30_000);
-  assert.deepEqual(world.calls("Extend").slice(3), ["a@10000", "a@18750", "a@28250"]);
+  assert.deepEqual(world.calls("Extend"), ["a@10000", "a@18750", "a@28250"]);
 });
 
 for (const stepMs of [2500, 4000]) {
@@ -145,12 +145,12 @@ for (const delay of [3000, 5000]) {
     world.script = (request) => delayed(request, delay);
     const result = world.watch(world.client.tryLock("k"));
     await world.clock.runTo(120_000);
-    assert.deepEqual([result.at, result.value?.held], [3 * delay, true]);
+    assert.deepEqual([result.at, result.value?.held], [2 * delay, true]);
     assert.deepEqual(new Set(world.seen.filter(({ method }) => method !== "Info").map(({ host }) => host)), new Set(["a"]));
   });
 
   test(`when each response takes ${delay} ms, a waiter keeps its ticket and gets the released lock`, async () => {
-    const world = new World();
+    const world = new World().contended();
     world.script = (request) =>
       request.method === "Acquire" && request.at < 60_000 ? queued(request, 1, delay) : delayed(request, delay);
     const result = world.watch(world.client.lock("k"));
@@ -165,14 +165,16 @@ test("a grant that lapses before its confirmation is requested with its whole TT
   const world = new World();
   world.script = (request) =>
     request.method === "Extend" && request.at < 20_000 ? refusal("LOST", {}, 8000) : delayed(request, 8000);
-  const result = world.watch(world.client.tryLock("k"));
+  const { script } = world;
+  world.script = (request) => (request.method === "TryLock" && request.at === 8000 ? refusal("HELD") : script(request));
+  const result = world.watch(world.client.lock("k"));
   await world.clock.runTo(40_000);
-  assert.deepEqual([world.calls("TryLock"), result.value?.held], [["a@24000"], true]);
+  assert.deepEqual([world.calls("TryLock"), result.value?.held], [["a@8000", "a@24000"], true]);
 });
 
 test("silent nodes fail a try after 10 s, with few hedges in all", async () => {
   const { world } = await holding();
-  world.script = ({ method }) => (method === "Acquire" ? silent : undefined);
+  world.script = ({ method }) => (method === "TryLock" ? silent : undefined);
   const tries = Array.from({ length: 100 }, (_, i) => world.watch(world.client.tryLock(`k${i}`)));
   await world.clock.runTo(5000);
   assert.equal(world.open, 32 + 8 + 8);
@@ -190,10 +192,10 @@ for (const [name, throttle] of Object.entries(throttles)) {
   test(`a pause that ${name} asks for is kept, with jitter, on the same node`, async () => {
     const { world } = await holding();
     world.clock.random = () => 0.5;
-    world.next("Acquire", throttle(2));
+    world.next("TryLock", throttle(2));
     void world.client.tryLock("x");
     await world.clock.runTo(3000);
-    assert.deepEqual([world.calls("Acquire"), world.calls("Info"), world.closedIdle], [["a@0", "a@2500"], [], []]);
+    assert.deepEqual([world.calls("Acquire"), world.calls("Info"), world.closedIdle], [["a@2500"], [], []]);
   });
 
   test(`a try and a read fail at once if ${name} asks for more than 10 s`, async () => {
@@ -215,6 +217,7 @@ for (const [name, throttle] of Object.entries(throttles)) {
   test(`no pause that ${name} asks for outlasts a ticket, a wait or the use of a release`, async (t) => {
     const warn = t.mock.method(process, "emitWarning", () => undefined);
     const { world, lock } = await holding();
+    world.contended();
     world.script = (request) => (request.at === 0 && request.method === "Acquire" ? queued(request) : throttle(600));
     const wait = world.watch(world.client.lock("x", { waitMs: 6000 }));
     void lock.release();
@@ -237,6 +240,7 @@ test("a proxy's 503 with a date pauses the client only when no other node is lef
 
 test("of 600 waiters for a key, 32 make long polls, all keep their tickets, and no other call waits for them", async () => {
   const { world, lock } = await holding();
+  world.contended();
   world.script = (request) => (request.method === "Acquire" && request.body.key === "busy" ? queued(request, 9) : undefined);
   for (let i = 0; i < 600; i++) void world.client.lock("busy");
   await world.clock.runTo(3000);
@@ -250,7 +254,7 @@ test("of 600 waiters for a key, 32 make long polls, all keep their tickets, and 
 });
 
 test("a waiter that has lost its place gives up its long polls", async () => {
-  const world = new World();
+  const world = new World().contended();
   const polling = (): unknown[] => world.seen.filter(({ body }) => body.wait === "2.000s").map(({ body }) => body.label);
   world.script = (request) =>
     request.method === "Acquire" ? queued(request, request.body.label === "0" && request.at >= 2000 ? 99 : 9) : undefined;
@@ -264,7 +268,7 @@ test("a waiter that has lost its place gives up its long polls", async () => {
 test("renewals and releases do not queue behind acquisitions or reads", async () => {
   const { world, lock } = await holding();
   await world.clock.runTo(9000);
-  world.script = ({ method }) => (method === "Acquire" || method === "List" ? silent : undefined);
+  world.script = ({ method }) => (method === "TryLock" || method === "List" ? silent : undefined);
   for (let i = 0; i < 200; i++) for (const call of [world.client.lock(`k${i}`), world.client.list()]) world.watch<unknown>(call);
   await world.clock.runTo(10_000);
   await lock.release();
