@@ -15,9 +15,11 @@ export interface Claim {
   election: boolean;
 }
 
+export type Defaults = Pick<Settings, "ttlMs" | "waitMs">;
+
 const maxTtlMs = 366 * 24 * 3600_000;
 
-export function lockClaim(key: string, options: LockOptions, defaults: Pick<Settings, "ttlMs" | "waitMs">): Claim {
+export function lockClaim(key: string, options: LockOptions, defaults: Defaults): Claim {
   checkOptions(options, ["ttlMs", "waitMs", "shared", "permits", "label", "signal"]);
   const { ttlMs = defaults.ttlMs, waitMs = defaults.waitMs, shared = false, permits = 1, label = "" } = options;
   checkKey(key);

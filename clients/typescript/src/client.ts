@@ -1,21 +1,19 @@
 import { AsyncLocalStorage } from "node:async_hooks";
-import { Acquisition } from "./acquisition.js";
 import { onAbort, until } from "./async.js";
+import type { Backend } from "./backend.js";
 import { checkKey, checkOptions, checkText, type Claim, leadClaim, lockClaim } from "./claim.js";
 import { systemClock } from "./clock.js";
-import { Cluster, type Runtime } from "./cluster.js";
+import { Daemon } from "./daemon.js";
 import { ClosedError, InvalidError, LostError } from "./errors.js";
+import type { Grant } from "./grant.js";
+import { handleOf } from "./handle.js";
 import { serializable } from "./json.js";
-import { Keeper } from "./keeper.js";
-import type { Grant } from "./lock.js";
-import type { Prepared } from "./race.js";
-import { readSettings, type Settings } from "./settings.js";
+import { readSettings } from "./settings.js";
 import { HttpTransport } from "./transport.js";
 import type { CallOptions, KeyInfo, Leader, LeadOptions, Lock, LockOptions, TryOptions } from "./types.js";
-import { decodeGet, decodePage } from "./wire.js";
 
-/** The key of the constructor's second argument, with which tests replace the clock and the network. @internal */
-export const runtimeKey = Symbol("runtime");
+/** The key of the constructor's second argument, which replaces the backend in tests. @internal */
+export const backendKey = Symbol("backend");
 
 /** The locks whose functions the current code was called from. */
 const enclosing = new AsyncLocalStorage<Grant[]>();
@@ -24,11 +22,14 @@ function refuseFunction(args: unknown[]): void {
   if (args.some((arg) => typeof arg === "function")) throw new InvalidError("lock and tryLock take no function; use withLock");
 }
 
+function daemonAt(url: string | undefined): Daemon {
+  const settings = readSettings(url, process.env);
+  return new Daemon(settings, { clock: systemClock(), transport: new HttpTransport(settings) });
+}
+
 /** A client of the dlm daemon. Share one per process. It keeps the process alive only while it holds a lock or makes a call. */
 export class Client implements AsyncDisposable {
-  readonly #settings: Settings;
-  readonly #cluster: Cluster;
-  readonly #keeper: Keeper;
+  readonly #backend: Backend;
   readonly #closing = new AbortController();
   /** The locks whose functions are running, with a promise that resolves when the function has returned. */
   readonly #sections = new Map<Grant, Promise<unknown>>();
@@ -40,24 +41,19 @@ export class Client implements AsyncDisposable {
    */
   constructor(url?: string);
   /** @internal */
-  // eslint-disable-next-line @typescript-eslint/unified-signatures -- the declaration file omits this signature
-  constructor(url: string, internal: { [runtimeKey]: Runtime });
-  constructor(url?: string, internal?: { [runtimeKey]?: Runtime }) {
-    if ((url !== undefined && typeof url !== "string") || (internal && !internal[runtimeKey])) {
+  constructor(url: undefined, internal: { [backendKey]: Backend });
+  constructor(url?: string, internal?: { [backendKey]?: Backend }) {
+    if ((url !== undefined && typeof url !== "string") || (internal && !internal[backendKey])) {
       throw new InvalidError("Client takes one argument, a string such as dlms://host?token_file=PATH&ca=PATH");
     }
-    this.#settings = readSettings(url, process.env);
-    this.#cluster = new Cluster(
-      this.#settings,
-      internal?.[runtimeKey] ?? { clock: systemClock(), transport: new HttpTransport(this.#settings) },
-    );
-    this.#keeper = new Keeper(this.#cluster);
+    this.#backend = internal?.[backendKey] ?? daemonAt(url);
   }
 
   /** Waits for the key, in order of arrival. The signal cancels only the wait. Release the lock, or declare it with `await using`. */
   async lock(key: string, options: LockOptions = {}, ...extra: never[]): Promise<Lock> {
     refuseFunction([options, ...extra]);
-    return (await this.#acquire(lockClaim(key, options, this.#settings), options.signal)).handle();
+    const grant = await this.#acquire(lockClaim(key, options, this.#backend.defaults), options.signal);
+    return handleOf(grant, grant.id);
   }
 
   /** Like lock, but rejects with HeldError if the key is held or has waiters. */
@@ -72,7 +68,7 @@ export class Client implements AsyncDisposable {
    * if fn succeeded. If fn failed too, its error is the `cause`.
    */
   async withLock<T>(key: string, options: LockOptions, fn: (lock: Lock) => T | PromiseLike<T>): Promise<T> {
-    return this.#run(lockClaim(key, options, this.#settings), options.signal, fn);
+    return this.#run(lockClaim(key, options, this.#backend.defaults), options.signal, fn);
   }
 
   /**
@@ -92,20 +88,13 @@ export class Client implements AsyncDisposable {
   /** Returns the holders and waiters of a key. */
   async get(key: string, options: CallOptions = {}): Promise<KeyInfo> {
     checkKey(key);
-    return this.#read("Get", { body: { key }, decode: decodeGet }, options);
+    return this.#read(options, (signal) => this.#backend.get(key, signal));
   }
 
   /** Returns all keys in use that begin with the prefix, in byte order. */
   async list(prefix = "", options: CallOptions = {}): Promise<KeyInfo[]> {
     checkText("prefix", prefix, 512);
-    const locks: KeyInfo[] = [];
-    let after = "";
-    do {
-      const page = await this.#read("List", { body: { prefix, after }, decode: decodePage }, options);
-      locks.push(...page.locks);
-      after = page.nextAfter;
-    } while (after);
-    return locks;
+    return this.#read(options, (signal) => this.#backend.list(prefix, signal));
   }
 
   /**
@@ -114,14 +103,14 @@ export class Client implements AsyncDisposable {
    */
   close(): Promise<void> {
     this.#closing.abort(new ClosedError());
-    for (const grant of this.#keeper.grants) {
+    for (const grant of this.#backend.grants) {
       grant.lose("closed");
       if (!this.#sections.has(grant)) grant.release().catch(() => undefined);
     }
-    const { clock } = this.#cluster;
+    const { clock } = this.#backend;
     this.#closed ??= Promise.all(
       [...this.#sections].map(([{ lease }, done]) => until(clock, lease.validUntil, done)),
-    ).then(() => this.#cluster.close());
+    ).then(() => this.#backend.close());
     return enclosing.getStore()?.some((grant) => this.#sections.has(grant)) ? Promise.resolve() : this.#closed;
   }
 
@@ -142,24 +131,22 @@ export class Client implements AsyncDisposable {
     }
   }
 
-  #read<T>(method: "Get" | "List", request: Prepared<T>, options: CallOptions): Promise<T> {
+  #read<T>(options: CallOptions, read: (signal: AbortSignal) => Promise<T>): Promise<T> {
     checkOptions(options, ["signal"]);
-    return this.#withSignal(options.signal, (signal) => this.#cluster.call("read", { method, prepare: () => request, signal }));
+    return this.#withSignal(options.signal, read);
   }
 
   #acquire(claim: Claim, signal: AbortSignal | undefined): Promise<Grant> {
-    return this.#withSignal(signal, (signal) =>
-      this.#cluster.track(new Acquisition(this.#cluster, claim, signal).run(({ id, lease }) => this.#keeper.add(id, lease))),
-    );
+    return this.#withSignal(signal, (signal) => this.#backend.acquire(claim, signal));
   }
 
   async #run<T>(claim: Claim, signal: AbortSignal | undefined, fn: (lock: Lock) => T | PromiseLike<T>): Promise<T> {
     if (typeof fn !== "function") throw new InvalidError("the third argument must be a function");
     const grant = await this.#acquire(claim, signal);
-    const lock = grant.handle();
+    const lock = handleOf(grant, grant.id);
     const outcome = Promise.resolve().then(() => {
       lock.check();
-      return enclosing.run([...(enclosing.getStore() ?? []).filter((outer) => !outer.ended()), grant], fn, lock);
+      return enclosing.run([...(enclosing.getStore() ?? []).filter((outer) => outer.held()), grant], fn, lock);
     });
     const released = Promise.allSettled([outcome]).then(() => grant.release());
     this.#sections.set(

@@ -1,9 +1,11 @@
 import type { Cluster } from "./cluster.js";
 import { LostError, messageOf } from "./errors.js";
+import type { Grant as AnyGrant } from "./grant.js";
 import type { Lease } from "./lease.js";
-import { Grant } from "./lock.js";
 import type { Prepared } from "./race.js";
-import { decodeRenewals, decodeTerm, encodeLock, Failure, type LockId, nodeFailure, type Term } from "./wire.js";
+import { decodeRenewals, decodeTerm, encodeLock, Failure, nodeFailure, type Term } from "./wire.js";
+
+type Grant = AnyGrant<Lease>;
 
 /** This many locks fit into a request, however long their keys are. */
 const batchSize = 64;
@@ -29,12 +31,11 @@ export class Keeper {
     this.#jitter = cluster.clock.random();
   }
 
-  add(id: LockId, lease: Lease): Grant {
-    const grant: Grant = new Grant(id, lease, this.cluster, () => this.#remove(grant));
+  add(grant: Grant): void {
     this.grants.add(grant);
-    lease.spread(this.#jitter);
+    grant.onEnd(() => this.#remove(grant));
+    grant.lease.spread(this.#jitter);
     this.#schedule(grant);
-    return grant;
   }
 
   #remove(grant: Grant): void {
@@ -58,7 +59,7 @@ export class Keeper {
 
   #tick(): void {
     this.#timer = undefined;
-    const waiting = [...this.grants].filter((grant) => !grant.ended() && !this.#renewing.has(grant));
+    const waiting = [...this.grants].filter((grant) => grant.held() && !this.#renewing.has(grant));
     const now = this.cluster.clock.now();
     if (waiting.some(({ lease }) => lease.renewAt <= now)) {
       const due = waiting.filter(({ lease }) => lease.joinsBatch(now)).sort((a, b) => a.lease.deadline - b.lease.deadline);
@@ -77,7 +78,7 @@ export class Keeper {
     );
     for (const grant of grants) this.#renewing.delete(grant);
     if (grants.length > 1 && outcome instanceof Failure && outcome.kind === "outdated") {
-      for (const grant of grants) if (!grant.ended()) void this.#renew([grant]);
+      for (const grant of grants) if (grant.held()) void this.#renew([grant]);
       return;
     }
     const now = clock.now();
@@ -86,7 +87,7 @@ export class Keeper {
       if (result instanceof Failure && result.error instanceof LostError) grant.lose(result.error.reason);
       else if (result instanceof Failure) grant.lease.failed(result, now, nodes.count, this.#jitter);
       else if (result) grant.lease.renewed(result, now, this.#jitter);
-      if (!grant.ended()) this.#schedule(grant);
+      if (grant.held()) this.#schedule(grant);
     }
   }
 

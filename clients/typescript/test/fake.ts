@@ -1,7 +1,9 @@
 // A clock that tests move, and a network of scripted nodes.
 
-import { Client, runtimeKey } from "../src/client";
+import { backendKey, Client } from "../src/client";
 import type { Clock } from "../src/clock";
+import { Daemon } from "../src/daemon";
+import { readSettings } from "../src/settings";
 import type { Request, Transport } from "../src/transport";
 import { type Message, nodeFailure, type Response } from "../src/wire";
 
@@ -113,7 +115,8 @@ export class World implements Transport {
   script: (request: Seen) => Reply | undefined = () => undefined;
 
   constructor(url = "dlm://a,b,c") {
-    this.client = new Client(url, { [runtimeKey]: { clock: this.clock, transport: this } });
+    const daemon = new Daemon(readSettings(url, {}), { clock: this.clock, transport: this });
+    this.client = new Client(undefined, { [backendKey]: daemon });
   }
 
   /** Makes each key look held to the TryLock with which an acquisition begins, so that it goes on to Acquire. */

@@ -1,0 +1,62 @@
+import { Acquisition, type Granted } from "./acquisition.js";
+import type { Backend } from "./backend.js";
+import type { Claim, Defaults } from "./claim.js";
+import type { Clock } from "./clock.js";
+import { Cluster, type Runtime } from "./cluster.js";
+import { Grant } from "./grant.js";
+import { Keeper } from "./keeper.js";
+import type { Prepared } from "./race.js";
+import { release } from "./release.js";
+import type { Settings } from "./settings.js";
+import type { KeyInfo } from "./types.js";
+import { decodeGet, decodePage } from "./wire.js";
+
+/** Keeps locks in the dlm daemon. */
+export class Daemon implements Backend {
+  readonly clock: Clock;
+  readonly defaults: Defaults;
+  readonly grants: Iterable<Grant>;
+  readonly #cluster: Cluster;
+  readonly #keeper: Keeper;
+
+  constructor(settings: Settings, runtime: Runtime) {
+    this.#cluster = new Cluster(settings, runtime);
+    this.#keeper = new Keeper(this.#cluster);
+    this.clock = runtime.clock;
+    this.defaults = settings;
+    this.grants = this.#keeper.grants;
+  }
+
+  acquire(claim: Claim, signal: AbortSignal): Promise<Grant> {
+    return this.#cluster.track(new Acquisition(this.#cluster, claim, signal).run((granted) => this.#hold(granted)));
+  }
+
+  get(key: string, signal: AbortSignal): Promise<KeyInfo> {
+    return this.#read("Get", { body: { key }, decode: decodeGet }, signal);
+  }
+
+  async list(prefix: string, signal: AbortSignal): Promise<KeyInfo[]> {
+    const locks: KeyInfo[] = [];
+    let after = "";
+    do {
+      const page = await this.#read("List", { body: { prefix, after }, decode: decodePage }, signal);
+      locks.push(...page.locks);
+      after = page.nextAfter;
+    } while (after);
+    return locks;
+  }
+
+  close(): Promise<void> {
+    return this.#cluster.close();
+  }
+
+  #hold(granted: Granted): Grant {
+    const grant = new Grant(granted.id, granted.lease, this.clock, (loss) => release(this.#cluster, granted, loss));
+    this.#keeper.add(grant);
+    return grant;
+  }
+
+  #read<T>(method: "Get" | "List", request: Prepared<T>, signal: AbortSignal): Promise<T> {
+    return this.#cluster.call("read", { method, prepare: () => request, signal });
+  }
+}
