@@ -1,4 +1,4 @@
-import { randomBytes } from "node:crypto";
+import { randomUUID } from "node:crypto";
 import { abortable, sleep, until } from "./async.js";
 import type { Claim } from "./claim.js";
 import type { Cluster, Lane } from "./cluster.js";
@@ -58,7 +58,7 @@ export class Acquisition {
   ) {
     this.#identity = {
       key: claim.key,
-      requestId: randomBytes(16).toString("hex"),
+      requestId: randomUUID(),
       ...(claim.label ? { label: claim.label } : {}),
     };
     this.#end = cluster.clock.now() + claim.waitMs;

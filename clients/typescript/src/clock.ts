@@ -26,8 +26,8 @@ export function systemClock(
   let slept = 0;
   let sampledAt = 0;
   const now = (): number => {
-    // sinceBoot costs system calls. The wall clock only decides when to call it: a suspend always changes it.
-    if (Date.now() !== sampledAt) {
+    // sinceBoot costs system calls. The wall clock only decides when to call it: a suspend that it can resolve always changes it.
+    if (Math.abs(Date.now() - sampledAt) >= uptimeResolutionMs) {
       sampledAt = Date.now();
       slept = Math.max(slept, sinceBoot() - monotonic() - offset);
     }

@@ -3,6 +3,7 @@ import * as http from "node:http";
 import * as https from "node:https";
 import { isIP, isIPv6, type Socket } from "node:net";
 import { connect } from "node:tls";
+import { onAbort } from "./async.js";
 import { codeOf, messageOf, UnavailableError } from "./errors.js";
 import type { Settings } from "./settings.js";
 import type { Endpoint } from "./url.js";
@@ -69,7 +70,6 @@ export class HttpTransport implements Transport {
     const bearer = token();
     const options: https.RequestOptions = {
       agent: this.#agent,
-      signal,
       method: "POST",
       host: target.ip,
       port: target.port,
@@ -94,6 +94,9 @@ export class HttpTransport implements Transport {
         response.on("end", () => resolve({ ...head, body: Buffer.concat(chunks).toString() }));
       });
       request.on("error", fail).end(JSON.stringify(body));
+      // The option `signal` would do the same, but adds several listeners to each request.
+      const unlink = onAbort(signal, () => request.destroy(new Error("the request was aborted")));
+      request.on("close", unlink);
     });
   }
 
