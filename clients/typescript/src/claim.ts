@@ -15,13 +15,13 @@ export interface Claim {
   election: boolean;
 }
 
-export type Defaults = Pick<Settings, "ttlMs" | "waitMs">;
+export type Defaults = Pick<Settings, "ttlMs" | "waitMs" | "label">;
 
 const maxTtlMs = 366 * 24 * 3600_000;
 
 export function lockClaim(key: string, options: LockOptions, defaults: Defaults): Claim {
   checkOptions(options, ["ttlMs", "waitMs", "shared", "permits", "label", "signal"]);
-  const { ttlMs = defaults.ttlMs, waitMs = defaults.waitMs, shared = false, permits = 1, label = "" } = options;
+  const { ttlMs = defaults.ttlMs, waitMs = defaults.waitMs, shared = false, permits = 1, label = defaults.label } = options;
   checkKey(key);
   checkRange("ttlMs", ttlMs, 1, maxTtlMs);
   checkRange("waitMs", waitMs, 0, Infinity);
@@ -38,7 +38,7 @@ export function leadClaim(key: string, options: LeadOptions): Claim {
   checkOptions(options, ["nodeId", "ttlMs", "graceMs", "signal"]);
   checkLabel("nodeId", options.nodeId);
   if (options.nodeId === "") throw new InvalidError("nodeId is empty");
-  const claim = lockClaim(key, { ttlMs: options.ttlMs, label: options.nodeId }, { ttlMs: 15_000, waitMs: Infinity });
+  const claim = lockClaim(key, { ttlMs: options.ttlMs }, { ttlMs: 15_000, waitMs: Infinity, label: options.nodeId });
   const { graceMs = claim.ttlMs / 5 } = options;
   checkRange("graceMs", graceMs, 0, claim.ttlMs * 0.48); // leaves time for a renewal and its retries
   return { ...claim, graceMs, election: true };

@@ -1,3 +1,4 @@
+import { hostname } from "node:os";
 import { InvalidError } from "./errors.js";
 import { type Env, namedFile, oneLine, reloading } from "./files.js";
 import { type TlsSource, tlsSource } from "./tls.js";
@@ -13,6 +14,7 @@ export interface Settings {
   tokenOffset: bigint;
   ttlMs: number;
   waitMs: number;
+  label: string;
   token: () => string;
   tls: TlsSource | undefined;
 }
@@ -29,9 +31,16 @@ export function readSettings(text: string | undefined, env: Env): Settings {
     tokenOffset: parseTokenOffset(url.params.get("token_offset") ?? "0"),
     ttlMs: durationVariable(env, "DLM_TTL") ?? 30_000,
     waitMs: durationVariable(env, "DLM_WAIT") ?? Infinity,
+    label: processLabel(),
     token: tokenSource(url, env),
     tls: tlsSource(url, env),
   };
+}
+
+/** Returns HOST:PID, as the Go package does. A host name that would make it an invalid label is left out. */
+export function processLabel(host = hostname()): string {
+  const label = `${host}:${process.pid}`;
+  return /^[!-~]{1,128}$/.test(label) ? label : `pid:${process.pid}`;
 }
 
 const maxTokenOffset = 9_000_000_000_000_000n;

@@ -12,7 +12,7 @@ export interface TryOptions extends CallOptions {
   shared?: boolean | undefined;
   /** Take one permit of a semaphore with this capacity. All callers must name the same capacity. */
   permits?: number | undefined;
-  /** The first part of the owner: up to 128 bytes without spaces. Default: the client's name on the daemon. */
+  /** The first part of the owner: up to 128 bytes without spaces. Default: HOST:PID. */
   label?: string | undefined;
 }
 

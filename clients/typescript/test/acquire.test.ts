@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
+import { hostname } from "node:os";
 import { test } from "node:test";
 import * as dlm from "../src";
+import { processLabel } from "../src/settings";
 import { acquires, healthy, held, ok, outdated, refusal, type Reply, reset, silent, term, World } from "./fake";
 
 const requestIds = (world: World): Set<unknown> => new Set(world.seen.map(({ body }) => body.requestId).filter(Boolean));
@@ -14,6 +16,16 @@ for (const method of ["lock", "tryLock"] as const) {
     assert.deepEqual(world.seen.map(({ method }) => method).slice(3), ["TryLock", "Release"]);
   });
 }
+
+test("the label is HOST:PID, unless the caller or an unusable host name says otherwise", async () => {
+  const world = new World();
+  for (const label of [undefined, "job", ""]) await world.client.lock("k", { label });
+  assert.deepEqual(
+    world.bodies("TryLock").map(({ label }) => label),
+    [`${hostname()}:${process.pid}`, "job", undefined],
+  );
+  for (const host of ["my laptop", "h".repeat(128)]) assert.equal(processLabel(host), `pid:${process.pid}`);
+});
 
 test("a provisional grant is confirmed before it is returned", async () => {
   const world = new World().contended();
