@@ -1,6 +1,6 @@
 import { InvalidError } from "./errors.js";
 import type { Settings } from "./settings.js";
-import type { LeadOptions, LockOptions } from "./types.js";
+import type { LeadOptions, LockOptions, MultiOptions } from "./types.js";
 
 /** A validated request for a lock. */
 export interface Claim {
@@ -17,6 +17,7 @@ export interface Claim {
 
 export type Defaults = Pick<Settings, "ttlMs" | "waitMs" | "label">;
 
+const maxKeys = 64;
 const maxTtlMs = 366 * 24 * 3600_000;
 
 export function lockClaim(key: string, options: LockOptions, defaults: Defaults): Claim {
@@ -31,6 +32,16 @@ export function lockClaim(key: string, options: LockOptions, defaults: Defaults)
   if (typeof shared !== "boolean") throw new InvalidError("shared must be true or false");
   if (shared && permits > 1) throw new InvalidError("shared cannot be combined with permits");
   return { key, ttlMs: Math.ceil(ttlMs), waitMs, graceMs: 0, shared, permits, label, election: false };
+}
+
+/** Returns a claim for each distinct key. They are in the order of their UTF-8 bytes, as in Go, so that callers cannot deadlock. */
+export function multiClaims(keys: readonly string[], options: MultiOptions, defaults: Defaults): Claim[] {
+  const given: unknown = keys; // narrowing `keys` would make its elements any
+  if (!Array.isArray(given)) throw new InvalidError("keys must be an array");
+  checkOptions(options, ["ttlMs", "waitMs", "label", "signal"]);
+  const claims = [...new Set(keys)].map((key) => lockClaim(key, options, defaults));
+  checkRange("the number of different keys", claims.length, 1, maxKeys);
+  return claims.sort((a, b) => Buffer.compare(Buffer.from(a.key), Buffer.from(b.key)));
 }
 
 /** An election is an exclusive lock whose label is the node id, as in the Go package. */

@@ -1,25 +1,32 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { onAbort, until } from "./async.js";
 import type { Backend } from "./backend.js";
-import { checkKey, checkOptions, checkText, type Claim, leadClaim, lockClaim } from "./claim.js";
+import { checkKey, checkOptions, checkText, type Claim, leadClaim, lockClaim, multiClaims } from "./claim.js";
 import { systemClock } from "./clock.js";
 import { Daemon } from "./daemon.js";
 import { ClosedError, InvalidError, LostError } from "./errors.js";
 import type { Grant } from "./grant.js";
-import { handleOf } from "./handle.js";
+import { handleOf, type Holding } from "./handle.js";
 import { serializable } from "./json.js";
+import { acquireAll, type Group } from "./multi.js";
 import { readSettings } from "./settings.js";
 import { HttpTransport } from "./transport.js";
-import type { CallOptions, KeyInfo, Leader, LeadOptions, Lock, LockOptions, TryOptions } from "./types.js";
+import type { CallOptions, KeyInfo, Leader, LeadOptions, Lock, LockOptions, MultiLock, MultiOptions, TryOptions } from "./types.js";
 
 /** The key of the constructor's second argument, which replaces the backend in tests. @internal */
 export const backendKey = Symbol("backend");
+
+type Work<L, T> = (lock: L) => T | PromiseLike<T>;
 
 /** The locks whose functions the current code was called from. */
 const enclosing = new AsyncLocalStorage<Grant[]>();
 
 function refuseFunction(args: unknown[]): void {
-  if (args.some((arg) => typeof arg === "function")) throw new InvalidError("lock and tryLock take no function; use withLock");
+  if (args.some((arg) => typeof arg === "function")) throw new InvalidError("this method takes no function; use withLock or withLocks");
+}
+
+function requireFunction(fn: unknown): void {
+  if (typeof fn !== "function") throw new InvalidError("the last argument must be a function");
 }
 
 function daemonAt(url: string | undefined): Daemon {
@@ -72,6 +79,25 @@ export class Client implements AsyncDisposable {
   }
 
   /**
+   * Waits for all the keys, up to 64, and holds none if it fails. It takes them in byte order, so callers that name all their
+   * keys in one call cannot deadlock. Release the result even after a loss: the other keys are renewed until then.
+   */
+  async lockAll(keys: readonly string[], options: MultiOptions = {}, ...extra: never[]): Promise<MultiLock> {
+    refuseFunction([options, ...extra]);
+    return (await this.#acquireAll(keys, options)).handle();
+  }
+
+  /** Like withLock, for the keys of lockAll. */
+  withLocks<T>(keys: readonly string[], fn: (locks: MultiLock) => T | PromiseLike<T>): Promise<T>;
+  withLocks<T>(keys: readonly string[], options: MultiOptions, fn: (locks: MultiLock) => T | PromiseLike<T>): Promise<T>;
+  async withLocks<T>(keys: readonly string[], ...rest: [Work<MultiLock, T>] | [MultiOptions, Work<MultiLock, T>]): Promise<T> {
+    const [options, fn] = rest.length === 1 ? [{}, ...rest] : rest;
+    requireFunction(fn);
+    const group = await this.#acquireAll(keys, options);
+    return this.#section(group.grants, group, group.handle(), fn);
+  }
+
+  /**
    * Serves one term: waits until this node is elected, calls fn as withLock does, and resigns. The lock's token is the term.
    * Go programs that campaign on the same key take part in the same election.
    */
@@ -118,14 +144,14 @@ export class Client implements AsyncDisposable {
     return this.close();
   }
 
-  /** Calls fn with a signal that aborts with the user's, and when the client is closed. */
-  async #withSignal<T>(signal: AbortSignal | undefined, fn: (signal: AbortSignal) => Promise<T>): Promise<T> {
+  /** Calls fn with a controller that aborts with the user's signal, and when the client is closed. */
+  async #withSignal<T>(signal: AbortSignal | undefined, fn: (controller: AbortController) => Promise<T>): Promise<T> {
     if (signal !== undefined && !(signal instanceof AbortSignal)) throw new InvalidError("signal must be an AbortSignal");
     const controller = new AbortController();
     const unlinks = [this.#closing.signal, signal].map((source) => onAbort(source, () => controller.abort(source?.reason)));
     try {
       controller.signal.throwIfAborted();
-      return await fn(controller.signal);
+      return await fn(controller);
     } finally {
       for (const unlink of unlinks) unlink();
     }
@@ -133,28 +159,35 @@ export class Client implements AsyncDisposable {
 
   #read<T>(options: CallOptions, read: (signal: AbortSignal) => Promise<T>): Promise<T> {
     checkOptions(options, ["signal"]);
-    return this.#withSignal(options.signal, read);
+    return this.#withSignal(options.signal, ({ signal }) => read(signal));
   }
 
   #acquire(claim: Claim, signal: AbortSignal | undefined): Promise<Grant> {
-    return this.#withSignal(signal, (signal) => this.#backend.acquire(claim, signal));
+    return this.#withSignal(signal, ({ signal }) => this.#backend.acquire(claim, signal));
   }
 
-  async #run<T>(claim: Claim, signal: AbortSignal | undefined, fn: (lock: Lock) => T | PromiseLike<T>): Promise<T> {
-    if (typeof fn !== "function") throw new InvalidError("the third argument must be a function");
+  #acquireAll(keys: readonly string[], options: MultiOptions): Promise<Group> {
+    const claims = multiClaims(keys, options, this.#backend.defaults);
+    return this.#withSignal(options.signal, (controller) => acquireAll(this.#backend, claims, controller));
+  }
+
+  async #run<T>(claim: Claim, signal: AbortSignal | undefined, fn: Work<Lock, T>): Promise<T> {
+    requireFunction(fn);
     const grant = await this.#acquire(claim, signal);
-    const lock = handleOf(grant, grant.id);
+    return this.#section([grant], grant, handleOf(grant, grant.id), fn);
+  }
+
+  /** Calls fn, and releases the holding, which consists of the grants, when fn has settled. */
+  async #section<L extends Pick<Lock, "check">, T>(grants: Grant[], holding: Holding, lock: L, fn: Work<L, T>): Promise<T> {
     const outcome = Promise.resolve().then(() => {
       lock.check();
-      return enclosing.run([...(enclosing.getStore() ?? []).filter((outer) => outer.held()), grant], fn, lock);
+      return enclosing.run([...(enclosing.getStore() ?? []).filter((outer) => outer.held()), ...grants], fn, lock);
     });
-    const released = Promise.allSettled([outcome]).then(() => grant.release());
-    this.#sections.set(
-      grant,
-      released.catch(() => undefined),
-    );
-    const [body, release] = await Promise.allSettled([outcome, released]);
-    this.#sections.delete(grant);
+    const released = Promise.allSettled([outcome]).then(() => holding.release());
+    const settled = Promise.allSettled([outcome, released]);
+    for (const grant of grants) this.#sections.set(grant, settled);
+    const [body, release] = await settled;
+    for (const grant of grants) this.#sections.delete(grant);
     if (release.status === "fulfilled") return outcome;
     const error: unknown = release.reason;
     if (body.status === "fulfilled" || body.reason === error) throw error;

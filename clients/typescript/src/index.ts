@@ -15,4 +15,16 @@ export {
   UnavailableError,
   UnsupportedError,
 } from "./errors.js";
-export type { CallOptions, Holder, KeyInfo, Leader, LeadOptions, Lock, LockOptions, TryOptions, Waiter } from "./types.js";
+export type {
+  CallOptions,
+  Holder,
+  KeyInfo,
+  Leader,
+  LeadOptions,
+  Lock,
+  LockOptions,
+  MultiLock,
+  MultiOptions,
+  TryOptions,
+  Waiter,
+} from "./types.js";

@@ -21,6 +21,9 @@ export interface LockOptions extends TryOptions {
   waitMs?: number | undefined;
 }
 
+/** The options of several keys. `waitMs` limits the wait for all of them together. */
+export type MultiOptions = Omit<LockOptions, "shared" | "permits">;
+
 export interface LeadOptions extends CallOptions {
   /** What observers see of the leader: up to 128 bytes without spaces. */
   nodeId: string;
@@ -47,6 +50,14 @@ export interface Lock extends AsyncDisposable {
   check(): void;
   /** Frees the key. Rejects with LostError if the lock was lost before. Further calls give the same result. */
   release(): Promise<void>;
+}
+
+/** Locks on several keys. It is held while all of them are, and its signal aborts when the first is lost. */
+export interface MultiLock extends Omit<Lock, "key" | "owner" | "token"> {
+  /** The distinct keys, in byte order. */
+  readonly keys: readonly string[];
+  /** Returns the fencing token of one of the keys. Tokens of different keys are not comparable. */
+  token(key: string): bigint;
 }
 
 export interface Leader {
