@@ -1,6 +1,7 @@
+import { isDate } from "node:util/types";
 import { InvalidError } from "./errors.js";
 import type { Settings } from "./settings.js";
-import type { LeadOptions, LockOptions, MultiOptions } from "./types.js";
+import type { LeadOptions, LockOptions, MultiOptions, OnceOptions } from "./types.js";
 
 /** A validated request for a lock. */
 export interface Claim {
@@ -13,6 +14,11 @@ export interface Claim {
   label: string;
   /** An election retries without limit. */
   election: boolean;
+  /**
+   * The key stays locked for `ms` from the grant, which `ttlMs` covers. Renewals ask only for `renewTtlMs`: no call shortens a
+   * lease, so the whole TTL again could keep the key locked at the next tick.
+   */
+  minHold?: { ms: number; renewTtlMs: number };
 }
 
 export type Defaults = Pick<Settings, "ttlMs" | "waitMs" | "label">;
@@ -42,6 +48,35 @@ export function multiClaims(keys: readonly string[], options: MultiOptions, defa
   const claims = [...new Set(keys)].map((key) => lockClaim(key, options, defaults));
   checkRange("the number of different keys", claims.length, 1, maxKeys);
   return claims.sort((a, b) => Buffer.compare(Buffer.from(a.key), Buffer.from(b.key)));
+}
+
+/** Returns a TTL that lasts for the given time in spite of the drift margin and a late timer. */
+export function coveringTtlMs(ms: number): number {
+  return Math.ceil(ms + ms / 20 + 20);
+}
+
+/** Without a tick the key is that of `dlm run KEY`. With one it is that of Go's Once, whose job is the key. */
+export function onceClaim(key: string, options: OnceOptions, defaults: Defaults): Claim {
+  checkOptions(options, ["minHoldMs", "tick", "ttlMs", "label", "signal"]);
+  const { minHoldMs, tick, label } = options;
+  checkKey(key);
+  checkRange("minHoldMs", minHoldMs, 1, maxTtlMs / 2);
+  const covering = coveringTtlMs(minHoldMs);
+  const { ttlMs = defaults.ttlMs } = options;
+  const claim = lockClaim(tick === undefined ? key : `${key}@${tickName(tick)}`, { ttlMs, label, waitMs: 0 }, defaults);
+  const renewTtlMs = options.ttlMs === undefined ? Math.min(claim.ttlMs, covering) : claim.ttlMs;
+  return { ...claim, ttlMs: Math.max(covering, renewTtlMs), minHold: { ms: minHoldMs, renewTtlMs } };
+}
+
+/** A date gets the name that Go's TickAt gives it, which has no trailing zeros in the fraction. */
+function tickName(tick: string | Date): string {
+  if (isDate(tick)) {
+    if (Number.isNaN(tick.getTime())) throw new InvalidError("tick is an invalid date");
+    return tick.toISOString().replace(/\.?0*Z$/, "Z");
+  }
+  checkText("tick", tick, 512);
+  if (tick.includes("@")) throw new InvalidError('tick must not contain "@"');
+  return tick;
 }
 
 /** An election is an exclusive lock whose label is the node id, as in the Go package. */

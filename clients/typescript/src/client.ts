@@ -1,7 +1,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { onAbort, until } from "./async.js";
 import type { Backend } from "./backend.js";
-import { checkKey, checkOptions, checkText, type Claim, leadClaim, lockClaim, multiClaims } from "./claim.js";
+import { checkKey, checkOptions, checkText, type Claim, leadClaim, lockClaim, multiClaims, onceClaim } from "./claim.js";
 import { systemClock } from "./clock.js";
 import { Daemon } from "./daemon.js";
 import { ClosedError, InvalidError, LostError } from "./errors.js";
@@ -11,7 +11,18 @@ import { serializable } from "./json.js";
 import { acquireAll, type Group } from "./multi.js";
 import { readSettings } from "./settings.js";
 import { HttpTransport } from "./transport.js";
-import type { CallOptions, KeyInfo, Leader, LeadOptions, Lock, LockOptions, MultiLock, MultiOptions, TryOptions } from "./types.js";
+import type {
+  CallOptions,
+  KeyInfo,
+  Leader,
+  LeadOptions,
+  Lock,
+  LockOptions,
+  MultiLock,
+  MultiOptions,
+  OnceOptions,
+  TryOptions,
+} from "./types.js";
 
 /** The key of the constructor's second argument, which replaces the backend in tests. @internal */
 export const backendKey = Symbol("backend");
@@ -95,6 +106,15 @@ export class Client implements AsyncDisposable {
     requireFunction(fn);
     const group = await this.#acquireAll(keys, options);
     return this.#section(group.grants, group, group.handle(), fn);
+  }
+
+  /**
+   * Runs a scheduled job on one of the hosts that call this. It calls fn as withLock does, and rejects with HeldError if
+   * another call runs the job or began it less than minHoldMs ago. It settles when fn has; the rest of the hold outlasts the
+   * client and the process.
+   */
+  async once<T>(key: string, options: OnceOptions, fn: (lock: Lock) => T | PromiseLike<T>): Promise<T> {
+    return this.#run(onceClaim(key, options, this.#backend.defaults), options.signal, fn);
   }
 
   /**

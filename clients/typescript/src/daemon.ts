@@ -5,6 +5,7 @@ import type { Clock } from "./clock.js";
 import { Cluster, type Runtime } from "./cluster.js";
 import { Grant } from "./grant.js";
 import { Keeper } from "./keeper.js";
+import { claimInTime, releaseAt } from "./once.js";
 import type { Prepared } from "./race.js";
 import { release } from "./release.js";
 import type { Settings } from "./settings.js";
@@ -28,7 +29,8 @@ export class Daemon implements Backend {
   }
 
   acquire(claim: Claim, signal: AbortSignal): Promise<Grant> {
-    return this.#cluster.track(new Acquisition(this.#cluster, claim, signal).run((granted) => this.#hold(granted)));
+    if (!claim.minHold) return this.#acquire(claim, signal);
+    return claimInTime(this.clock, claim.minHold.ms, signal, (signal, checkInTime) => this.#acquire(claim, signal, checkInTime));
   }
 
   get(key: string, signal: AbortSignal): Promise<KeyInfo> {
@@ -50,10 +52,18 @@ export class Daemon implements Backend {
     return this.#cluster.close();
   }
 
-  #hold(granted: Granted): Grant {
-    const grant = new Grant(granted.id, granted.lease, this.clock, (loss) => release(this.#cluster, granted, loss));
-    this.#keeper.add(grant);
-    return grant;
+  #acquire(claim: Claim, signal: AbortSignal, check?: () => void): Promise<Grant> {
+    const cluster = this.#cluster;
+    const accept = (granted: Granted): Grant => {
+      check?.();
+      const end = claim.minHold && this.clock.now() + claim.minHold.ms;
+      const grant = new Grant(granted.id, granted.lease, this.clock, (loss) =>
+        end === undefined ? release(cluster, granted, loss) : releaseAt(end, cluster, granted, loss),
+      );
+      this.#keeper.add(grant);
+      return grant;
+    };
+    return cluster.track(new Acquisition(cluster, claim, signal).run(accept));
   }
 
   #read<T>(method: "Get" | "List", request: Prepared<T>, signal: AbortSignal): Promise<T> {

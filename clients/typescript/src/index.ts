@@ -25,6 +25,7 @@ export type {
   LockOptions,
   MultiLock,
   MultiOptions,
+  OnceOptions,
   TryOptions,
   Waiter,
 } from "./types.js";

@@ -18,7 +18,7 @@ export interface Prepared<T> {
 }
 
 export interface Call<T> {
-  method: "Acquire" | "TryLock" | "Extend" | "Release" | "Get" | "List";
+  method: "Acquire" | "TryLock" | "Extend" | "Release" | "Get" | "List" | "Report";
   /** Is called just before each request. A hedge is a request that is sent while an earlier one is still open. */
   prepare: (hedge: boolean) => Prepared<T>;
   /** Returns the failures within the result of a batch. */
@@ -121,7 +121,8 @@ export class Race<T> {
       }
       attempt.sent = true;
       const sent = this.clock.now();
-      const value = decode(await nodes.post(attempt.node, `LockService/${call.method}`, body, signal, waitMs), sent);
+      const service = call.method === "Report" ? "HistoryService" : "LockService";
+      const value = decode(await nodes.post(attempt.node, `${service}/${call.method}`, body, signal, waitMs), sent);
       if (call.failures?.(value).some(isLoss)) await nodes.verify(attempt.node, signal);
       return value;
     } catch (error) {

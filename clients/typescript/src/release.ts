@@ -5,7 +5,7 @@ import { ClosedError, LimitError, LostError, messageOf, UnavailableError } from 
 import { encodeLock } from "./wire.js";
 
 /** How long release waits for the store. */
-const releaseTimeoutMs = 5000;
+export const releaseTimeoutMs = 5000;
 
 /** Frees the key of a lock that has ended. Rejects with the loss, if there was one. */
 export async function release(cluster: Cluster, { id, lease }: Granted, loss: LostError | undefined): Promise<void> {

@@ -24,6 +24,20 @@ export interface LockOptions extends TryOptions {
 /** The options of several keys. `waitMs` limits the wait for all of them together. */
 export type MultiOptions = Omit<LockOptions, "shared" | "permits">;
 
+export interface OnceOptions extends CallOptions {
+  /**
+   * How long the key stays locked from the start of the run, however short that is. Make it more than three times the hosts'
+   * clock skew plus the scheduler's delay and, without a tick, shorter than the interval between runs.
+   */
+  minHoldMs: number;
+  /** Names the run: its scheduled time, or any string without "@". The key is then KEY@TICK, as with Go's Once. */
+  tick?: string | Date | undefined;
+  /** The TTL of renewals during the run. Default: DLM_TTL or 30 s, but at most a little more than minHoldMs. */
+  ttlMs?: number | undefined;
+  /** The first part of the owner: up to 128 bytes without spaces. Default: HOST:PID. */
+  label?: string | undefined;
+}
+
 export interface LeadOptions extends CallOptions {
   /** What observers see of the leader: up to 128 bytes without spaces. */
   nodeId: string;
