@@ -26,3 +26,4 @@ compile();
 compile("--module", "es2022", "--moduleResolution", "bundler", "--declaration", "false", "--outDir", "dist/esm");
 writeFileSync("dist/esm/package.json", '{ "type": "module" }\n');
 writeEntry("index");
+writeEntry("testing");

@@ -47,7 +47,11 @@ export function multiClaims(keys: readonly string[], options: MultiOptions, defa
   checkOptions(options, ["ttlMs", "waitMs", "label", "signal"]);
   const claims = [...new Set(keys)].map((key) => lockClaim(key, options, defaults));
   checkRange("the number of different keys", claims.length, 1, maxKeys);
-  return claims.sort((a, b) => Buffer.compare(Buffer.from(a.key), Buffer.from(b.key)));
+  return claims.sort((a, b) => byteOrder(a.key, b.key));
+}
+
+export function byteOrder(a: string, b: string): number {
+  return Buffer.compare(Buffer.from(a), Buffer.from(b));
 }
 
 /** Returns a TTL that lasts for the given time in spite of the drift margin and a late timer. */

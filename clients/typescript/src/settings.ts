@@ -19,6 +19,8 @@ export interface Settings {
   tls: TlsSource | undefined;
 }
 
+export const defaultTtlMs = 30_000;
+
 export function readSettings(text: string | undefined, env: Env): Settings {
   const url = parseUrl(text || env.DLM_BACKEND || backendFile(env));
   const timeoutMs = parseDuration(url.params.get("timeout") ?? "2s");
@@ -29,7 +31,7 @@ export function readSettings(text: string | undefined, env: Env): Settings {
     path: url.path,
     timeoutMs,
     tokenOffset: parseTokenOffset(url.params.get("token_offset") ?? "0"),
-    ttlMs: durationVariable(env, "DLM_TTL") ?? 30_000,
+    ttlMs: durationVariable(env, "DLM_TTL") ?? defaultTtlMs,
     waitMs: durationVariable(env, "DLM_WAIT") ?? Infinity,
     label: processLabel(),
     token: tokenSource(url, env),

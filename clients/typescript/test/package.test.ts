@@ -51,6 +51,15 @@ for (const [name, line] of Object.entries(imports)) {
   });
 }
 
+test("the test double loads in both formats and in a bundle, and lets the process exit", async () => {
+  const program = 'new FakeClient().once("k", { minHoldMs: 600_000 }, ({ key }) => console.log(key));';
+  const esm = write("fake.mjs", `import { FakeClient } from "dlm-client/testing"; ${program}`);
+  const cjs = write("fake.cjs", `const { FakeClient } = require("dlm-client/testing"); ${program}`);
+  const outfile = `${cjs}.mjs`;
+  buildSync({ entryPoints: [cjs], bundle: true, platform: "node", format: "esm", outfile });
+  for (const file of [esm, cjs, outfile]) assert.equal(await node(file), "k\n");
+});
+
 test("instanceof gives the same result for the errors of both builds", async () => {
   const program = `
     import { createRequire } from "node:module";
@@ -81,7 +90,9 @@ test("an ES module can pass its client to CommonJS, under each module resolution
   const program = `
     import dlm, { Client, type Lock } from "dlm-client";
     import { use } from "./library.cjs";
+    import { FakeClient } from "dlm-client/testing";
     await use(new Client());
+    await use(new FakeClient());
     const lock: Lock = await new dlm.Client().lock("k");
     // @ts-expect-error The types are not any.
     const token: string = lock.token;`;
