@@ -22,7 +22,12 @@ func TestTypeScript(t *testing.T) {
 
 	t.Run("test/daemon.ts", func(t *testing.T) {
 		t.Parallel()
-		c.runNode(t, "test/daemon.js")
+		c.runNode(t, nil, "test/daemon.js")
+	})
+
+	t.Run("test/redlock.ts", func(t *testing.T) {
+		t.Parallel()
+		c.runNode(t, []string{"REDIS_URL=redis://" + servers.StartRedis(t, nil).Addr()}, "test/redlock.js")
 	})
 
 	t.Run("once excludes Go and the command", func(t *testing.T) {
@@ -53,17 +58,17 @@ func TestTypeScript(t *testing.T) {
 // runOnce calls once in a process that exits as soon as that returns.
 func (c *cluster) runOnce(t *testing.T, key, options string, work time.Duration) {
 	t.Helper()
-	c.runNode(t, "-e", fmt.Sprintf(`new (require("./src").Client)()
+	c.runNode(t, nil, "-e", fmt.Sprintf(`new (require("./src").Client)()
 		.once(%q, %s, () => timers.promises.setTimeout(%d))
 		.then(() => process.exit())`, key, options, work.Milliseconds()))
 }
 
 // runNode runs Node.js in the directory of the compiled client and its tests.
-func (c *cluster) runNode(t *testing.T, args ...string) {
+func (c *cluster) runNode(t *testing.T, env []string, args ...string) {
 	t.Helper()
 	cmd := servers.ChildCommand(t.Context(), "node", args...)
 	cmd.Dir = "../../clients/typescript/build"
-	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "DLM_BACKEND=" + c.url}
+	cmd.Env = append(env, "PATH="+os.Getenv("PATH"), "DLM_BACKEND="+c.url)
 	if output, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("node %s: %v\n%s", strings.Join(args, " "), err, output)
 	}
