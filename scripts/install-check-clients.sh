@@ -61,6 +61,9 @@ check_node() (
 	echo '{}' >package.json
 	npm install --no-audit --no-fund --prefer-offline "$2"
 	[[ -s node_modules/dlm-client/dist/index.d.ts ]] || fail "the npm package has no types"
+	for entry in dlm-client dlm-client/testing; do
+		node -e "require('$entry'); import('$entry')" || fail "$entry does not load as both CommonJS and ESM"
+	done
 	run_example typescript 'ts|js' example.mjs node
 )
 
