@@ -49,12 +49,12 @@ func pythonCommands(ctx context.Context, root, file, test string) ([][]string, e
 	return [][]string{{python, "-m", "pytest", "-q", "-x", "-rfp", "--color=no", file, "-k", test}}, err
 }
 
-// typeScriptCommands does not check types, which takes seconds.
+// typeScriptCommands compiles with esbuild, because tsc takes seconds. It does not build dist,
+// so package.test.ts cannot catch a mutant.
 func typeScriptCommands(_ context.Context, _, file, test string) ([][]string, error) {
 	compiled := path.Join("build", strings.TrimSuffix(file, ".ts")+".js")
 	return [][]string{
-		{"npm", "run", "--silent", "prepare"},
-		{"node_modules/.bin/tsc", "--noCheck"},
+		{"node_modules/.bin/esbuild", "src/*.ts", "test/*.ts", "--outdir=build", "--format=cjs", "--target=es2022"},
 		{"node", "--test", "--test-reporter=tap", "--test-name-pattern=" + test, compiled},
 	}, nil
 }
