@@ -474,8 +474,8 @@ func TestQuorumLateGiveBack(t *testing.T) {
 	}
 	extend := func() {
 		t.Helper()
-		kept, err := c.Eval(t.Context(), luaSource(t, "quorum/record", "quorum/marker", "quorum/extend"), []string{keys[0], keys[2], keys[3]}, 60000, "", "a", reply[2], 60000000, 1).Int64Slice()
-		if err != nil || kept[0] != 1 {
+		kept, err := c.Eval(t.Context(), luaSource(t, "quorum/record", "quorum/marker", "quorum/extend"), []string{keys[0], keys[2], keys[3]}, 60000, "", "a", reply[2], 60000000, 1).Slice()
+		if err != nil || kept[0] != int64(1) {
 			t.Fatalf("renewed: %v, %v", kept, err)
 		}
 	}

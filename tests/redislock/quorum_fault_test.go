@@ -621,7 +621,7 @@ func TestQuorumQueueExpiresWithinScript(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if list, ok := reply.([]any); !ok || len(list) != 8 || list[0] != int64(0) || list[3] != "a" || list[6] == int64(0) {
+	if list, ok := reply.([]any); !ok || len(list) != 9 || list[0] != int64(0) || list[3] != "a" || list[6] == int64(0) {
 		t.Errorf("got %v, want a refusal with a place", reply)
 	}
 }

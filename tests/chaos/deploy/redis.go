@@ -13,7 +13,8 @@ import (
 )
 
 // safeFailover makes a new primary pause its grants for just the workload's TTL.
-var safeFailover = "?failover=safe&max_ttl=" + TTL.String()
+// Its max_ttl admits the locks of the bystanders, which have the default TTL.
+const safeFailover = "?failover=safe&max_ttl=30s"
 
 // redisArgs rule out restarts as a cause of lost locks, and add the clients' user.
 // jemalloc's background thread would spin while the server's clock is behind the kernel's.
