@@ -45,7 +45,7 @@ var pythonMutants = []mutant{
 	{
 		name: "python/interrupted-block-is-renewed-for-ever",
 		file: pythonSource + "_base.py",
-		old:  "lease.manager = self._exit",
+		old:  "lease.manager = weakref.ref(manager)",
 		new:  "pass",
 		pkg:  pythonTests + "test_clients.py", test: "test_interrupt_at_any_line",
 	},
@@ -83,5 +83,12 @@ var pythonMutants = []mutant{
 		old:  "return _finished(function, function(*args, **kwargs))",
 		new:  "return function(*args, **kwargs)",
 		pkg:  pythonTests + "test_features.py", test: "test_wrapper_cannot_hide",
+	},
+	{
+		name: "python/lock-ends-with-the-exit-method",
+		file: pythonSource + "_base.py",
+		old:  "weakref.ref(manager)",
+		new:  "self._exit",
+		pkg:  pythonTests + "test_clients.py", test: "test_lock_outlives_a_dropped_exit_method",
 	},
 }

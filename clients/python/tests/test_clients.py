@@ -258,6 +258,46 @@ async def test_async_block_that_is_entered_by_hand_keeps_its_lock(w, client):
     await lock.release()
 
 
+def enter_after_lookup(block):
+    """Do what a `with` statement does, but drop the bound exit method."""
+    _method = block.__exit__
+    return block.__enter__()
+
+
+@pytest.mark.parametrize("kept", ["block", "lock"])
+def test_lock_outlives_a_dropped_exit_method(w, client, kept):
+    alive = {"block": client.lock("k")}
+    alive["lock"] = enter_after_lookup(alive["block"])
+    alive = alive[kept]
+    gc.collect()
+    await_renewal(w, client, "k")
+    alive.__exit__(None, None, None)
+    assert w.holders == {}
+
+
+def test_dropped_block_and_lock_are_a_loss(client):
+    lost = enter_after_lookup(client.lock("k")).lost
+    gc.collect()
+    assert lost.wait(5)
+
+
+@in_asyncio
+async def test_async_lock_outlives_a_dropped_exit_method_and_is_lost_with_its_block(w, client):
+    async def enter(block):
+        _method = block.__aexit__
+        return await block.__aenter__()
+
+    block = client.lock("k")
+    lock = await asyncio.create_task(enter(block))
+    await_renewal(w, client, "k")
+    assert lock.held
+    del block
+    gc.collect()
+    assert lock.lost.is_set()
+    with pytest.raises(dlm.LostError, match="dropped"):
+        await lock.release()
+
+
 def test_acquired_lock_is_a_block(w, client):
     with client.acquire("k") as lock:
         assert lock.held

@@ -135,7 +135,7 @@ class _Block(BaseBlock, Generic[H]):
     async def __aenter__(self) -> H:
         self._check_unused()
         self._lock = self._kind(self._runner, self._claims, _current_task())
-        self._watch_statement(self._lock)
+        self._watch_statement(self._lock, self)  # the event loop keeps the lock object alive
         await self._lock._take()
         return await self._lock.__aenter__()
 

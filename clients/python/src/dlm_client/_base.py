@@ -134,11 +134,11 @@ class BaseBlock:
         self._runner, self._claims, self._entries = runner, claims, itertools.count()
         self._exit: Callable[[], object] = lambda: None  # a weak reference; see `watched_exit`
 
-    def _watch_statement(self, lock: BaseHold) -> None:
-        """End the lock with the `with` statement that is entering the block. A direct call has no such end."""
+    def _watch_statement(self, lock: BaseHold, manager: object) -> None:
+        """If a `with` statement may be entering the block, renew the lock only while `manager` is alive."""
         if self._exit():
             for lease in lock._leases:
-                lease.manager = self._exit
+                lease.manager = weakref.ref(manager)
 
     def _check_unused(self) -> None:
         if next(self._entries):
@@ -158,10 +158,11 @@ class _WatchedExit:
 
 
 def watched_exit(method: F) -> F:
-    """Decorate a block's `__exit__`, so that the end of a `with` statement is noticed even if that is not called.
+    """Decorate a block's `__exit__`, so that `__enter__` can tell whether a `with` statement may be calling it.
 
     Ctrl-C can come just before `__exit__`, and the lock would then be renewed for ever. But the statement looks the
-    method up before it calls `__enter__`, and keeps it until its end. So the bound method lives exactly that long.
+    method up before it calls `__enter__`, and keeps it until its end. Other code can do that too and drop the method
+    early, so the end of the bound method does not show that the program is done with the lock.
     """
     return cast(F, _WatchedExit(method))
 

@@ -58,7 +58,7 @@ class Lease:
         self.failure = ""  # of the latest renewal
         self.release_failure = ""  # of the latest attempt to release or withdraw it
         self.on_loss: Callable[[], object] = lambda: None
-        # Returns None once a `with` statement has ended, even if an interrupt has kept its `__exit__` from running.
+        # Returns None once the program has dropped the lock's block, as when an interrupt has skipped its `__exit__`.
         self.manager: Callable[[], object] = lambda: True
         self._clock, self._pid = clock, os.getpid()
         self._ends: list[LossReason] = []  # the first one counts
@@ -108,7 +108,8 @@ class Lease:
         if left <= 0 and not self._ends:
             self._ends.append("expired")
         if not self.manager() and not self._ends:
-            self._ends.append("released")
+            self.failure = "its context manager was dropped without an exit"
+            self._ends.append("expired")  # a loss, because the program may still rely on the lock
         return 0 if self._ends or self.forked else left
 
     @property

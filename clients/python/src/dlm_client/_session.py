@@ -74,7 +74,7 @@ class Session:
             block.set()
         loss = lease.loss()
         # After an expiry the nodes are probably unreachable, and the caller has to learn of it.
-        if release and not (loss and loss.reason == "expired"):
+        if release and not (loss and loss.reason == "expired" and loop_time() >= lease.deadline):
             limit = max(_RELEASE_TIME, 2 * self.nodes.slowness) if lease.token else _WITHDRAW_TIME
             if not await self.nodes.running.wait([release], limit):
                 cause = f" ({lease.release_failure})" if lease.release_failure else ""

@@ -114,7 +114,7 @@ class _Block(BaseBlock, Generic[H]):
     def __enter__(self) -> H:
         self._check_unused()
         self._lock = self._kind(self._runner, self._claims, threading.current_thread())
-        self._watch_statement(self._lock)
+        self._watch_statement(self._lock, self._lock)  # which lives at least as long as this block
         return self._lock._take().__enter__()
 
     @watched_exit
