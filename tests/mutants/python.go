@@ -91,4 +91,11 @@ var pythonMutants = []mutant{
 		new:  "self._exit",
 		pkg:  pythonTests + "test_clients.py", test: "test_lock_outlives_a_dropped_exit_method",
 	},
+	{
+		name: "python/once-misses-a-forced-release",
+		file: pythonSource + "_session.py",
+		old:  "if isinstance(error, LostError) and loop_time()",
+		new:  "if False and loop_time()",
+		pkg:  pythonTests + "test_once.py", test: "test_forced_release_is_found",
+	},
 }

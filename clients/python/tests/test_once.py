@@ -25,8 +25,26 @@ async def test_short_run_keeps_the_key_for_the_minimum_hold(w):
     with pytest.raises(dlm.HeldError):
         await claim(w)
     await sleep(100)
-    assert w.log() == [(0, "a", "TryLock"), (1, "a", "Report"), (1, "a", "TryLock"), (60, "a", "Release")]
-    assert (w.calls[0].body["ttl"], w.calls[1].body["plannedExpiry"], w.losses) == ("63.020s", True, [])
+    calls = [(time, method) for time, _, method in w.log()]
+    assert calls == [(0, "TryLock"), (1, "Extend"), (1, "Report"), (1, "TryLock"), (60, "Release")]
+    assert [call.body["ttl"] for call in w.calls[:2]] == ["63.020s", "61.970s"]
+    assert (w.calls[2].body["plannedExpiry"], w.losses) == (True, [])
+
+
+@pytest.mark.parametrize(("holders", "reason"), [({}, "gone"), ({"k": ("other", "2")}, "taken")])
+@virtual
+async def test_forced_release_is_found_at_the_end_of_the_block(w, holders, reason):
+    lease = await claim(w)
+    w.holders = holders
+    assert ((await w.session.finish(lease)).reason, w.log("Report")) == (reason, [])
+
+
+@virtual
+async def test_release_at_the_end_of_the_hold_is_no_loss(w):
+    lease = await claim(w)
+    await sleep(59.9)
+    w.faults = {("a", "Extend"): ["refused"] * 4}
+    assert (await w.session.finish(lease), w.holders) == (None, {})
 
 
 @virtual
@@ -46,7 +64,7 @@ async def test_close_leaves_the_hold_to_expire(w, finished):
     await w.session.close(None)
     assert loop_time() == 0
     await sleep(100)
-    assert [call.method for call in w.calls] == ["TryLock", "Report"]
+    assert [call.method for call in w.calls] == ["TryLock", "Extend", "Report"]
 
 
 @virtual

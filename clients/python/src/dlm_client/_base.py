@@ -16,7 +16,7 @@ from . import _config
 from ._errors import InvalidError, LostError
 from ._http import Http
 from ._lease import Lease, first_loss, now
-from ._protocol import MAX_TTL, Claim, check_seconds
+from ._protocol import MAX_TTL, Claim, check_seconds, covering_ttl
 from ._runner import Job, Runner
 
 F = TypeVar("F", bound=Callable[..., object])
@@ -50,8 +50,7 @@ class BaseClient:
 
     def _tick(self, key: str, min_hold: float, label: str) -> Claim:
         check_seconds("min_hold", min_hold, 0.001, MAX_TTL // 2)
-        # The TTL exceeds the minimum hold by more than the drift margin, so the hold outlasts this process.
-        return replace(self._claim(key, min_hold * 1.05 + 0.02, 0, False, 1, label), min_hold=min_hold)
+        return replace(self._claim(key, covering_ttl(min_hold), 0, False, 1, label), min_hold=min_hold)
 
     def _candidacy(self, key: str, node_id: str, ttl: float, wait: float | None) -> Claim:
         return Claim(key, ttl, math.inf if wait is None else wait, label=node_id, election=True)

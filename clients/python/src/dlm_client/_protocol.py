@@ -138,6 +138,11 @@ class Claim:
         return {**self.release(owner, token), "ttl": f"{self.ttl:.3f}s"}
 
 
+def covering_ttl(hold: float) -> float:
+    """Return a TTL that exceeds a hold by more than the drift margin, so that the hold outlasts this process."""
+    return hold * 1.05 + 0.02
+
+
 def check_seconds(name: str, value: float, least: float, most: float) -> None:
     if isinstance(value, bool) or not isinstance(value, (int, float)) or not least <= value <= most:
         raise errors.InvalidError(f"{name} is {value!r}, must be a number of seconds from {least} to {most}")

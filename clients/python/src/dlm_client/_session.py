@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from typing import TypeVar
 
 from . import _protocol as protocol
@@ -102,13 +103,16 @@ class Session:
     async def _leave_to_expire(self, lease: Lease) -> LostError | None:
         """Make a lock last for its minimum hold without this process, and keep its expiry from counting as a loss."""
         claim, owner, token = lease.claim, lease.owner, lease.token
+        rest = replace(claim, ttl=protocol.covering_ttl(max(lease.hold_until - loop_time(), 0)))
         try:
-            if lease.deadline < lease.hold_until:  # a slow response has used up part of the lease
-                await self._call(self._release_window, "Extend", claim.extend(owner, token), protocol.term)
-        except LostError as error:
-            return lease.error(error.reason)
+            # The lease usually lasts that long already. The call also finds a forced release, as a release would.
+            await self._call(self._release_window, "Extend", rest.extend(owner, token), protocol.term)
         except DlmError as error:
-            warn("cannot confirm the minimum hold of %r, so the job may run again: %s", claim.key, error)
+            # It is no loss if the lock has expired since the block ended, or was freed at the end of the hold.
+            if isinstance(error, LostError) and loop_time() < min(lease.deadline, lease.hold_until):
+                return lease.error(error.reason)
+            if lease.deadline < lease.hold_until:  # a slow response has used up part of the lease
+                warn("cannot confirm the minimum hold of %r, so the job may run again: %s", claim.key, error)
         report = Request(claim.planned_expiry(owner, token), dict)
         with suppress(DlmError):  # the daemon may keep no history, or a proxy may not pass the call
             await Race(
