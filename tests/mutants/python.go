@@ -98,4 +98,11 @@ var pythonMutants = []mutant{
 		new:  "if False and loop_time()",
 		pkg:  pythonTests + "test_once.py", test: "test_forced_release_is_found",
 	},
+	{
+		name: "python/wait-outlasts-an-earlier-key",
+		file: pythonSource + "_session.py",
+		old:  "self._cancel_waits(*leases)",
+		new:  "None",
+		pkg:  pythonTests + "test_features.py", test: "test_loss_of_an_earlier_key",
+	},
 }

@@ -67,6 +67,17 @@ def test_loss_of_any_key_is_signalled_and_the_others_are_kept(client, key):
     assert keys(client) == []
 
 
+@pytest.mark.parametrize("key", "ab")
+def test_loss_of_an_earlier_key_ends_the_wait(client, key):
+    client.acquire("c")
+    with ThreadPoolExecutor() as pool:
+        waiter = pool.submit(client.acquire_all, ["a", "b", "c"], wait=5)
+        await_waiters(client, "c", 1)
+        client.lose(key)
+        assert pytest.raises(dlm.LostError, waiter.result).value.key == key
+    assert (keys(client), client.get("c").waiters) == (["c"], ())
+
+
 @pytest.mark.parametrize("bad", ["ab", b"ab", None, [], [""], [1], [["a"]], [str(i) for i in range(65)]])
 def test_invalid_keys(client, bad):
     pytest.raises(dlm.InvalidError, client.lock_all, bad).match("key")

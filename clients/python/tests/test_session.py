@@ -407,4 +407,4 @@ async def test_key_that_is_lost_while_the_next_is_awaited_fails_the_call(w):
     with pytest.raises(dlm.LostError, match="'x'"):
         await w.session.acquire(*leases)
     await w.session.finish(*leases)
-    assert (w.holders, w.token) == ({}, 2)
+    assert (w.holders, w.token) == ({}, 1)

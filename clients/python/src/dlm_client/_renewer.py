@@ -27,10 +27,10 @@ class Renewer:
         # All leases share the jitter. Otherwise the earliest of many would always pull the batch along.
         self._jitter = random.random()
 
-    def add(self, lease: Lease) -> None:
+    def add(self, lease: Lease) -> Task[None]:
         lease.bring_forward(self._jitter)
         self.leases[lease] = Event()
-        self._keepers.start(self._keep(lease))
+        return self._keepers.start(self._keep(lease))
 
     async def _keep(self, lease: Lease) -> None:
         """Renew a lease until it ends. This never waits for a request, so a loss is reported on time."""

@@ -42,11 +42,21 @@ class Session:
         """Wait for the grants, one after the other, and renew them. Whatever the outcome, call `finish`."""
         end = loop_time() + leases[0].claim.wait
         for i, lease in enumerate(leases):
-            await self._acquire(lease, end)
+            try:
+                keeper = await self._acquire(lease, end)
+            except CancelledError as cancelled:
+                raise first_loss(leases[:i]) or cancelled from None
             if loss := first_loss(leases[:i]):
                 raise loss
+            keeper.callbacks.append(lambda: self._cancel_waits(*leases))
 
-    async def _acquire(self, lease: Lease, end: float) -> None:
+    def _cancel_waits(self, *leases: Lease) -> None:
+        for lease in leases:
+            if acquisition := self._waits.get(lease):
+                acquisition.cancel()
+
+    async def _acquire(self, lease: Lease, end: float) -> Task[None]:
+        """Wait for a grant, and return the task that renews it until it ends."""
         self._check_open()
         acquisition = self._waits[lease] = Task(Acquisition(self.nodes, self._lanes, lease, end).run())
         try:
@@ -59,7 +69,7 @@ class Session:
         self._check_open()
         if lease.block and lease.stored:
             self._blocks[lease] = Event()
-        self._renewer.add(lease)
+        return self._renewer.add(lease)
 
     async def finish(self, *leases: Lease) -> LostError | None:
         """Release locks or withdraw their requests, all at once. Return a loss if one did not last until now."""
@@ -88,8 +98,7 @@ class Session:
         """End a lease, and start removing what the store may have of it."""
         lease.end("released")
         self._renewer.notify(lease)
-        if acquisition := self._waits.get(lease):
-            acquisition.cancel()
+        self._cancel_waits(lease)
         if not lease.stored:
             return None
         lease.stored = False
