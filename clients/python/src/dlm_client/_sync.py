@@ -181,8 +181,8 @@ class Client(BaseClient):
     def once(self, key: str, *, min_hold: float, label: str = "") -> AbstractContextManager[Lock]:
         """Run a `with` block on only one of the hosts that reach it at about the same time.
 
-        The key stays locked for `min_hold` seconds from the start of the block, even if the block fails or the process
-        exits. The others get HeldError at once. UnavailableError is raised after two thirds of `min_hold`.
+        The key stays locked for `min_hold` seconds from the start of the block, even if the block fails; if the process
+        exits, from the grant. The others get HeldError at once. UnavailableError comes after two thirds of `min_hold`.
         """
         return _Block(Lock, self._runner, [self._tick(key, min_hold, label)])
 
