@@ -60,7 +60,7 @@ func greetAsMySQL(conn net.Conn) {
 
 // firstHandshake starts a server, and returns its address and the result of its first handshake.
 func firstHandshake(t *testing.T, pair *tls.Certificate, preamble func(net.Conn)) (string, <-chan error) {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	check(t, err)
 	t.Cleanup(func() { listener.Close() })
 	result := make(chan error, 1)
@@ -76,7 +76,7 @@ func firstHandshake(t *testing.T, pair *tls.Certificate, preamble func(net.Conn)
 		if preamble != nil {
 			preamble(conn)
 		}
-		result <- tls.Server(conn, &tls.Config{Certificates: []tls.Certificate{*pair}, NextProtos: []string{"h2", "http/1.1"}}).Handshake()
+		result <- tls.Server(conn, &tls.Config{Certificates: []tls.Certificate{*pair}, NextProtos: []string{"h2", "http/1.1"}}).HandshakeContext(t.Context())
 	}()
 	return listener.Addr().String(), result
 }

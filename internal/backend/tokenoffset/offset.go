@@ -82,7 +82,7 @@ func (o Offset) addToError(err error) error {
 
 // replace returns err with shifted in place of original, which is err or is wrapped by it.
 func replace(err, original, shifted error) error {
-	if err == original {
+	if errors.Is(original, err) { // nothing wraps it
 		return shifted
 	}
 	return &replacedError{strings.Replace(err.Error(), original.Error(), shifted.Error(), 1), shifted, err}
