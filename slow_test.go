@@ -329,6 +329,30 @@ func TestNotificationEndsAWaitersBackoff(t *testing.T) {
 	})
 }
 
+// The end of a wait interrupts its last request, which must not hide why the others failed.
+func TestErrorNamesTheFailureBeforeATimeout(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var calls atomic.Int64
+		c := openVia(t, memlock.NewStore(), nil, func(b driver.Backend) driver.Backend {
+			return drivertest.Intercept(b, drivertest.Hooks{
+				Acquire: func(ctx context.Context, _ driver.Request) (driver.Lease, error) {
+					if calls.Add(1) == 1 {
+						return driver.Lease{}, errors.New("too many clients")
+					}
+					<-ctx.Done()
+					return driver.Lease{}, ctx.Err()
+				},
+			})
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), sec)
+		defer cancel()
+		_, err := c.AcquireLock(ctx, "k", time.Minute)
+		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "too many clients") {
+			t.Errorf("got %v, want a timeout that names the first failure", err)
+		}
+	})
+}
+
 func TestListingsTakeTurns(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		start, c := time.Now(), open(t, memlock.NewStore(), nil)

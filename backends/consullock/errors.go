@@ -245,9 +245,10 @@ func (b *Backend) byTransport(err error) error {
 
 // closedByPeer reports whether the agent closed the connection. At its connection
 // limit it does so without reading the request, and the 429 response is often lost.
+// With TLS, it can also break off within a record.
 // net/http does not export its errors for a connection that closes before use.
 func closedByPeer(err error) bool {
-	return connerr.ClosedByPeer(err) ||
+	return connerr.ClosedByPeer(err) || strings.Contains(err.Error(), "tls: bad record MAC") ||
 		strings.Contains(err.Error(), "server closed idle connection") || strings.Contains(err.Error(), "readLoopPeekFailLocked")
 }
 

@@ -5,6 +5,7 @@ package main
 
 import (
 	"context"
+	"log"
 	"os"
 
 	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
@@ -14,5 +15,8 @@ import (
 func main() {
 	supervise.Init()
 	verify.ServeIfClient(verify.OpenURL)
+	// The backends and net/http warn through the standard logger. Make that look like dlm's own messages.
+	log.SetFlags(0)
+	log.SetPrefix("dlm: ")
 	os.Exit(NewMain().Run(context.Background(), os.Args[1:]))
 }

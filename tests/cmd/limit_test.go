@@ -74,7 +74,6 @@ func TestConnectionLimitIsNamed(t *testing.T) {
 				t.Errorf("doctor does not name %s:\n%s", server.limit, out)
 			}
 			for _, p := range commands {
-				// Not expect, because net/http logs a refusal that arrives before its request.
 				said := p.rest()
 				<-p.ended
 				if code := p.ProcessState.ExitCode(); code != 69 || !strings.Contains(said, server.limit) {
