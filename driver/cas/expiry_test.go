@@ -68,8 +68,12 @@ func TestNewProcessSeesExpiry(t *testing.T) {
 func TestStepOfTheStoreClockEndsNoLeaseEarly(t *testing.T) {
 	t.Parallel()
 	const ttl = 10 * time.Second
-	for _, step := range []time.Duration{time.Hour, -time.Hour} {
+	const unnoticed = 50 * time.Millisecond // only a process that has seen the lease is safe from it
+	for _, step := range []time.Duration{time.Hour, -time.Hour, unnoticed} {
 		for _, reader := range []string{"saw the lease", "saw the lease before its renewal", "saw another key", "ignores the clock"} {
+			if step == unnoticed && reader == "saw another key" {
+				continue
+			}
 			t.Run(fmt.Sprint(step, "/", reader), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					s := newServer()

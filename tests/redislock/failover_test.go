@@ -163,7 +163,12 @@ func TestSafeFailoverPauses(t *testing.T) {
 			inStep(t, g.nodes[0], 2)
 			primary := event(g, old)
 			if primary == 0 {
+				header := func() any { return g.nodes[0].MustDo("HGET", record("dlm:", "free"), "h") }
+				earlier := header()
 				wantPause(t, old, "for another")
+				if header() != earlier {
+					t.Error("the script has granted the key in the new term, and the client had to take that back")
+				}
 			}
 			b := g.backend(primary, safe)
 			g.endPause(primary, b)
