@@ -83,7 +83,7 @@ func TestProbes(t *testing.T) {
 	f.get("/readyz").want(t, 503)
 	f.get("/healthz").want(t, 200)
 	f.send(t.Context(), http.MethodPost, "/grpc.health.v1.Health/Check", "{}").want(t, 200, "NOT_SERVING")
-	f.send(t.Context(), http.MethodPost, "/dlm.v1.DriverService/Check", "{}").want(t, 200, "CRITICAL")
+	f.post("DriverService/Check", "{}", as("a")...).want(t, 200, `"severity":"critical"`)
 }
 
 type describedStore struct {
