@@ -17,6 +17,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/go-dlm/dlm/backends/raftlock/internal/engine"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/storage"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/driver/drivertest"
@@ -135,7 +136,7 @@ type testCluster struct {
 	tb        testing.TB
 	size      int
 	configure []func(*Config)
-	policy    compaction
+	policy    engine.Compaction
 	disks     [5]*memDisk
 	nodes     [5]atomic.Pointer[Node]
 	movedTo   [5]string // replaces addrOf
@@ -147,7 +148,7 @@ func addrOf(i int) string { return fmt.Sprint("127.0.0.1:", i+1) }
 func newCluster(tb testing.TB, size int, configure ...func(*Config)) *testCluster {
 	c := &testCluster{
 		memNetwork: newMemNetwork(), tb: tb, size: size, configure: configure,
-		policy: compaction{threshold: 50 * entryOverhead, trailingEntries: 16},
+		policy: engine.Compaction{Threshold: 50 * engine.EntryOverhead, TrailingEntries: 16},
 	}
 	for i := range c.disks {
 		c.disks[i] = newMemDisk()

@@ -15,6 +15,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/backends/raftlock/internal/engine"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/state"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/history"
@@ -218,17 +219,19 @@ func (c *Config) limits() state.Limits {
 	return state.Limits{TTL: c.MaxTTL, Locks: c.MaxLocks, Waiters: c.MaxWaiters}
 }
 
+func (c *Config) timing() engine.Timing { return engine.Timing{Heartbeat: c.HeartbeatTimeout} }
+
 // retryPause separates attempts to reach the leader.
 func (c *Config) retryPause() time.Duration { return c.HeartbeatTimeout / 20 }
 
 // pollInterval separates attempts to reach a node that is down.
-func (c *Config) pollInterval() time.Duration { return c.HeartbeatTimeout / 5 }
+func (c *Config) pollInterval() time.Duration { return c.timing().PollInterval() }
 
 // probeTimeout bounds a connection attempt or a status request.
-func (c *Config) probeTimeout() time.Duration { return 2 * c.HeartbeatTimeout }
+func (c *Config) probeTimeout() time.Duration { return c.timing().ProbeTimeout() }
 
 // stallTimeout is the time after which a connection or a commit counts as stuck.
-func (c *Config) stallTimeout() time.Duration { return 4 * c.HeartbeatTimeout }
+func (c *Config) stallTimeout() time.Duration { return c.timing().StallTimeout() }
 
 // electionWait bounds how long a call waits for a leader.
 func (c *Config) electionWait() time.Duration { return 6 * c.HeartbeatTimeout }

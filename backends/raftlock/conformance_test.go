@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/backends/raftlock/internal/engine"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/driver/drivertest"
 	"github.com/go-dlm/dlm/internal/longtest"
@@ -21,7 +22,7 @@ var storms = regexp.MustCompile(`Storm|EveryCircle|CancelRaces|KeysAreIndependen
 func followerHarness(tb testing.TB, window time.Duration) *drivertest.Harness {
 	// Heartbeats are the whole cost of waiting in fake time.
 	c := newCluster(tb, 3, func(cfg *Config) { cfg.MaxTTL, cfg.HeartbeatTimeout = dlm.MaxTTL, 5*time.Second })
-	c.policy, c.direct = defaultCompaction, true
+	c.policy, c.direct = engine.DefaultCompaction, true
 	var leader, follower int
 	if longtest.Enabled || !storms.MatchString(tb.Name()) {
 		leader, follower, _ = c.startAll().roles()

@@ -79,6 +79,7 @@ type nodeInfo struct {
 func (n *Node) info() nodeInfo {
 	leader, _ := n.leader()
 	refused, _ := n.refusal.load()
+	health := n.raft.Health()
 	var members []endpoint
 	for _, m := range n.members() {
 		members = append(members, n.book.locate(m.endpoint))
@@ -86,9 +87,9 @@ func (n *Node) info() nodeInfo {
 	return nodeInfo{
 		Self: n.self, Leader: n.book.locate(leader), ClusterID: n.currentCluster().ID,
 		Standalone: n.cfg.standalone(), Peers: n.cfg.Peers, Restore: n.origin, Limits: n.cfg.limits(),
-		Applied: n.fsm.stats().Index, LastIndex: n.raft.LastIndex(), EntryVersion: state.EntryVersion,
+		Applied: n.fsm.stats().Index, LastIndex: health.LastIndex, EntryVersion: state.EntryVersion,
 		Instance: n.instance, Uptime: time.Since(n.startedAt), Members: members, Alone: n.alone(), Copy: n.isCopy.Load(),
-		WriteLatency: n.disk.latency(), Writing: n.disk.writing(), ReadLinks: true, HasFindings: true, MetTTL: n.metTTL(),
+		WriteLatency: health.WriteLatency, Writing: health.Writing, ReadLinks: true, HasFindings: true, MetTTL: n.metTTL(),
 		Halted: refused != nil && refused.conflict,
 	}
 }

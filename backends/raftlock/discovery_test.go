@@ -8,8 +8,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/hashicorp/raft"
 )
 
 // startAt runs a node at the address with another number.
@@ -158,26 +156,6 @@ func TestStaleMemberVotes(t *testing.T) {
 			})
 		})
 	}
-}
-
-// The removed node was down, so it still counts itself as a voter.
-func TestRemovedNodeCannotRaiseTheTerm(t *testing.T) {
-	withCluster(t, func(t *testing.T, c *testCluster) {
-		leader, follower, removed := c.roles()
-		c.kill(removed)
-		last, _ := c.disks[removed].LastIndex()
-		must(t, c.node(follower).RemoveMember(t.Context(), addrOf(removed)))
-		term, from, to := c.node(leader).Stats().Term, c.start(removed), c.node(follower).self
-		time.Sleep(3 * time.Second)
-		var vote raft.RequestVoteResponse
-		must(t, from.transport.RequestVote(to.raftID(), to.raftAddr(), &raft.RequestVoteRequest{
-			RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(from.ID()), Addr: []byte(from.self.raftAddr())},
-			Term:      term + 1, LastLogTerm: term, LastLogIndex: last, LeadershipTransfer: true,
-		}, &vote))
-		if now := c.node(follower).Stats().Term; vote.Granted || now != term || !c.node(leader).Stats().Leader {
-			t.Errorf("the term went from %d to %d, and the vote is %+v", term, now, vote)
-		}
-	})
 }
 
 func TestCopyOfADataDirectoryStaysOut(t *testing.T) {

@@ -15,25 +15,19 @@ import (
 )
 
 // leader returns the leader as far as this node knows.
-func (n *Node) leader() (endpoint, bool) {
-	if n.stalled.Load() || n.ctx.Err() != nil { // the library has not noticed
-		return endpoint{}, false
-	}
-	addr, _ := n.raft.LeaderWithID()
-	return parseEndpoint(addr), addr != ""
-}
+func (n *Node) leader() (endpoint, bool) { return n.raft.KnownLeader() }
 
 // maintainUplink keeps a link to the current leader, which may be this node.
 func (n *Node) maintainUplink() {
 	for n.ctx.Err() == nil {
 		_, unchanged := n.leaderChange.load()
-		if leader, ok := n.uplinkTarget(); ok {
+		if leader, ok := n.raft.ForwardingTarget(); ok {
 			n.cfg.Logger.Info("leader elected", "leader", leader.Name, "term", n.raft.CurrentTerm())
 			for ok {
 				err := n.runUplink(unchanged, leader)
 				n.cfg.Logger.Debug("no link to the leader", "leader", leader.Name, "error", err)
 				if ok = sleep(unchanged, n.cfg.retryPause()); ok {
-					leader, ok = n.uplinkTarget()
+					leader, ok = n.raft.ForwardingTarget()
 				}
 			}
 		}

@@ -15,17 +15,16 @@ import (
 
 // fsm connects the state machine to the Raft library.
 type fsm struct {
-	ctx    context.Context // nothing is applied after it ends
-	halt   func(error)
-	growth *logGrowth
+	ctx  context.Context // nothing is applied after it ends
+	halt func(error)
 
 	mu      sync.RWMutex
 	machine *state.Machine
 	holds   *holdRecorder // nil without Config.Journal and Config.OnHoldEnd
 }
 
-func newFSM(ctx context.Context, policy compaction, halt func(error)) *fsm {
-	return &fsm{ctx: ctx, halt: halt, growth: newLogGrowth(policy), machine: state.New()}
+func newFSM(ctx context.Context, halt func(error)) *fsm {
+	return &fsm{ctx: ctx, halt: halt, machine: state.New()}
 }
 
 // Apply returns a state.Outcome. An entry that it cannot read halts the node,
@@ -38,7 +37,6 @@ func (f *fsm) Apply(l *raft.Log) any {
 	if f.ctx.Err() != nil {
 		return state.Outcome{Err: errStopped}
 	}
-	f.growth.add(len(l.Data))
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.holds != nil {
@@ -46,10 +44,6 @@ func (f *fsm) Apply(l *raft.Log) any {
 	}
 	return f.machine.Apply(l.Index, l.Term, entry)
 }
-
-// StoreConfiguration makes the library count a membership change as applied. It
-// would otherwise refuse to take a snapshot until the next entry.
-func (*fsm) StoreConfiguration(uint64, raft.Configuration) {}
 
 func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 	if f.ctx.Err() != nil { // Apply may have skipped entries
@@ -68,7 +62,6 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 		f.halt(err)
 		return err
 	}
-	f.growth.setSnapshotSize(len(data))
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.machine = machine
@@ -83,10 +76,17 @@ func (f *fsm) startSnapshot() fsmSnapshot {
 	f.mu.RLock()
 	machine := f.machine
 	f.mu.RUnlock()
-	return fsmSnapshot{machine.StartSnapshot(&f.mu), f.growth}
+	return fsmSnapshot{machine.StartSnapshot(&f.mu)}
 }
 
 func (f *fsm) copyState() *state.Snapshot { return f.startSnapshot().Finish() }
+
+func (f *fsm) Copy() (data []byte, index uint64) {
+	snapshot := f.copyState()
+	return snapshot.Encode(), snapshot.Index()
+}
+
+func (f *fsm) Applied() uint64 { return f.stats().Index }
 
 func (f *fsm) query(q state.Query) []driver.KeyInfo {
 	f.mu.RLock()
@@ -116,16 +116,11 @@ func (f *fsm) newClock(term uint64) state.Clock {
 	return f.machine.NewClock(term, time.Now())
 }
 
-type fsmSnapshot struct {
-	*state.PendingSnapshot
-	growth *logGrowth
-}
+type fsmSnapshot struct{ *state.PendingSnapshot }
 
 // Persist writes the snapshot. The library closes or cancels the sink.
 func (s fsmSnapshot) Persist(sink raft.SnapshotSink) error {
-	data := s.Finish().Encode()
-	s.growth.setSnapshotSize(len(data))
-	_, err := sink.Write(data)
+	_, err := sink.Write(s.Finish().Encode())
 	return err
 }
 

@@ -184,7 +184,7 @@ func (n *Node) createCluster(founders []nodeInfo) error {
 	for _, f := range founders {
 		cluster.TokenFloor = max(cluster.TokenFloor, f.Restore.TokenFloor)
 		cluster.GrantDelay = max(cluster.GrantDelay, f.Restore.GrantDelay)
-		conf.Servers = append(conf.Servers, raft.Server{ID: f.Self.raftID(), Address: f.Self.raftAddr()})
+		conf.Servers = append(conf.Servers, raft.Server{ID: f.Self.RaftID(), Address: f.Self.RaftAddr()})
 	}
 	restored := isRestored(cluster)
 	if err := n.inheritPause(&cluster, founders); err != nil {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/go-dlm/dlm/backends/raftlock/internal/engine"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/link"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/state"
 )
@@ -27,10 +28,9 @@ func (n *Node) leadWhenElected() {
 // proposer writes the log for one period of leadership. It has one entry in
 // flight; the calls that arrive meanwhile share the next.
 type proposer struct {
-	node     *Node
-	clock    state.Clock
-	resign   context.CancelFunc
-	surveyed time.Time // when it last looked for a successor
+	node  *Node
+	log   *engine.Leadership
+	clock state.Clock // set by takeOver, before the first commit
 }
 
 // lead serves calls until a commit fails or ctx ends. Then all links break, and
@@ -38,7 +38,7 @@ type proposer struct {
 func (n *Node) lead(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	p := &proposer{node: n, resign: cancel}
+	p := &proposer{node: n, log: n.raft.Lead(cancel)}
 	if err := p.takeOver(); err != nil {
 		return err
 	}
@@ -49,8 +49,8 @@ func (n *Node) lead(ctx context.Context) error {
 	tick := time.NewTimer(n.cfg.HeartbeatTimeout)
 	defer tick.Stop()
 	for {
-		p.yieldIfSlow(ctx)
-		tick.Reset(n.tickInterval())
+		p.log.YieldIfSlow(ctx, n.controlTurn)
+		tick.Reset(p.log.TickInterval())
 		batch := server.Next(tick.C)
 		if err := ctx.Err(); err != nil {
 			return err
@@ -70,7 +70,7 @@ func (n *Node) lead(ctx context.Context) error {
 func (p *proposer) takeOver() error {
 	n := p.node
 	term := n.raft.CurrentTerm()
-	if err := p.withWatchdog(func() error { return n.raft.Barrier(0).Error() }); err != nil {
+	if err := p.log.Barrier(); err != nil {
 		return err
 	}
 	p.clock = n.fsm.newClock(term)
@@ -80,17 +80,14 @@ func (p *proposer) takeOver() error {
 	return err
 }
 
-func (p *proposer) commit(ops []state.Op) (outcome state.Outcome, err error) {
+func (p *proposer) commit(ops []state.Op) (state.Outcome, error) {
 	entry := p.clock.Stamp(time.Now(), p.node.cfg.limits(), ops)
-	err = p.withWatchdog(func() error {
-		future := p.node.raft.Apply(entry.Encode(), 0)
-		if err := future.Error(); err != nil {
-			return err
-		}
-		outcome = future.Response().(state.Outcome)
-		return outcome.Err
-	})
-	return outcome, err
+	response, err := p.log.Commit(entry.Encode())
+	if err != nil {
+		return state.Outcome{}, err
+	}
+	outcome := response.(state.Outcome)
+	return outcome, outcome.Err
 }
 
 // awaitSession returns the link server, and waits briefly for a takeover to end.

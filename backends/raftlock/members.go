@@ -7,6 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/go-dlm/dlm/backends/raftlock/internal/engine"
 	"github.com/go-dlm/dlm/driver"
 )
 
@@ -18,7 +19,7 @@ type member struct {
 // members returns the latest membership in this node's log.
 func (n *Node) members() (list []member) {
 	for _, s := range n.raft.GetConfiguration().Configuration().Servers {
-		list = append(list, member{parseEndpoint(s.Address), s.Suffrage == raft.Voter})
+		list = append(list, member{engine.ParseEndpoint(s.Address), s.Suffrage == raft.Voter})
 	}
 	return list
 }
@@ -122,7 +123,7 @@ func (n *Node) addNonvoter(ctx context.Context, addr string) (nodeInfo, error) {
 	if err := n.makeRoom(ctx, node); err != nil {
 		return info, err
 	}
-	return info, n.awaitChange("member added", node, n.raft.AddNonvoter(node.raftID(), node.raftAddr(), 0, 0))
+	return info, n.awaitChange("member added", node, n.raft.AddNonvoter(node.RaftID(), node.RaftAddr(), 0, 0))
 }
 
 // makeRoom prepares the cluster for a new node.
@@ -172,7 +173,7 @@ func (n *Node) promote(ctx context.Context, ref string) error {
 	if err := n.checkGrowth(ctx); err != nil {
 		return err
 	}
-	return n.awaitChange("member promoted to voter", m.endpoint, n.raft.AddVoter(m.raftID(), m.raftAddr(), 0, 0))
+	return n.awaitChange("member promoted to voter", m.endpoint, n.raft.AddVoter(m.RaftID(), m.RaftAddr(), 0, 0))
 }
 
 // remove runs on the leader, which leaves its own removal to its successor.
@@ -196,7 +197,7 @@ func (n *Node) remove(ctx context.Context, ref string) error {
 				return err
 			}
 		}
-		return n.awaitChange("member removed", m.endpoint, n.raft.RemoveServer(m.raftID(), 0, 0))
+		return n.awaitChange("member removed", m.endpoint, n.raft.RemoveServer(m.RaftID(), 0, 0))
 	}
 	if _, err := n.transfer(ctx, ""); err != nil {
 		return err

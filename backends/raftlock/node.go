@@ -4,39 +4,32 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"math"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/go-dlm/dlm/backends/raftlock/internal/engine"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/link"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/peer"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/storage"
 )
 
-// cachedEntries is how many recent log entries stay in memory.
-const cachedEntries = 128
-
 // Node is one member of a cluster. It is safe for concurrent use.
 type Node struct {
 	cfg       Config
 	self      endpoint
-	libLog    *libraryLogger
+	libLog    *engine.LibraryLogger
 	store     *storage.Store
 	port      *peer.Port
-	stream    *streamLayer
-	transport transport
 	fsm       *fsm
-	snapshots *repairingSnapshots
 	memberTTL *storage.MemberTTLRecord
 	origin    Backup // Config.Restore as this node proposes it for a new cluster
-	raft      *raft.Raft
+	raft      *engine.Raft
 
 	ctx      context.Context // ends when the node halts
 	cancel   context.CancelCauseFunc
-	started  chan struct{} // closed once raft is set
 	done     chan struct{}
 	closeErr error // set before done is closed
 
@@ -44,7 +37,6 @@ type Node struct {
 	uplink       *watched[*link.Client] // to the leader
 	session      *watched[*link.Server] // not nil while this node leads
 	joinErr      *watched[error]        // why the node is not yet a voter
-	stalled      atomic.Bool            // the commit watchdog has fired
 	controlTurn  chan struct{}          // serializes membership changes and transfers
 
 	instance  string // tells this run from that of a copy with the same ID
@@ -55,14 +47,7 @@ type Node struct {
 	claims    claims
 	history   peerHistory
 
-	readdressing atomic.Pointer[readdressing]
-
-	disk     *timedLog
-	election election
-	contacts contacts
-	heard    atomic.Pointer[heardLeader]
 	readLink atomic.Pointer[link.Client] // to the leader
-	reloadMu sync.Mutex
 
 	certificateErr atomic.Pointer[certificateError] // of the latest dial that had one
 
@@ -81,36 +66,41 @@ func Start(cfg Config) (n *Node, err error) {
 	if err := cfg.prepare(); err != nil {
 		return nil, err
 	}
-	store, err := storage.Open(cfg.Dir, newLibraryLogger(cfg.Logger))
+	store, err := storage.Open(cfg.Dir, engine.NewLibraryLogger(cfg.Logger))
 	if err != nil {
 		return nil, storageError(cfg.Dir, err)
 	}
-	return startOn(cfg, store, defaultCompaction)
+	return startOn(cfg, store, engine.DefaultCompaction)
 }
 
 // startOn starts a node with a prepared configuration. The node owns the store.
-func startOn(cfg Config, store *storage.Store, policy compaction) (*Node, error) {
+func startOn(cfg Config, store *storage.Store, policy engine.Compaction) (*Node, error) {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	n := &Node{
 		cfg: cfg, self: endpoint{ID: store.Identity.Node, Name: cfg.Name, Addr: cfg.Advertise},
-		libLog: newLibraryLogger(cfg.Logger), store: store, cluster: store.Identity.Cluster,
-		ctx: ctx, cancel: cancel, started: make(chan struct{}), done: make(chan struct{}),
+		libLog: engine.NewLibraryLogger(cfg.Logger), store: store, cluster: store.Identity.Cluster,
+		ctx: ctx, cancel: cancel, done: make(chan struct{}),
 		leaderChange: newWatched[struct{}](ctx), joinErr: newWatched[error](ctx),
 		uplink: newWatched[*link.Client](ctx), session: newWatched[*link.Server](ctx),
 		controlTurn: make(chan struct{}, 1),
 		instance:    storage.NewID(), startedAt: time.Now(), book: newAddressBook(), refusal: newWatched[*refusal](ctx),
 		claims: claims{seen: make(map[string]claim)},
 	}
-	n.fsm = newFSM(ctx, policy, n.haltOnStorage)
+	n.fsm = newFSM(ctx, n.haltOnStorage)
 	n.fsm.holds = newHoldRecorder(&cfg, n.self.ID)
-	n.snapshots, n.memberTTL = &repairingSnapshots{SnapshotStore: store.Snapshots, node: n}, storage.OpenMemberTTL(store.Log)
-	n.stream = newStreamLayer(n)
+	n.memberTTL = storage.OpenMemberTTL(store.Log)
+	n.raft = engine.New(ctx, engine.Config{
+		Self: n.self, Timing: cfg.timing(), Compaction: policy,
+		Log: store.Log, Snapshots: store.Snapshots, State: n.fsm, Peers: enginePeers{n},
+		LeaderChanged: func() { n.leaderChange.store(struct{}{}) }, Halt: n.haltOnStorage,
+		Logger: cfg.Logger, LibraryLogger: n.libLog,
+	})
 	n.port = peer.NewPort(peer.Config{
 		ID: n.self.ID, Listener: cfg.Listener, Dial: cfg.Dial, TLS: cfg.TLS.config, Timeout: cfg.probeTimeout(),
 		Route: n.route, Misdirected: n.noteClaim,
 		Refused: func(err error) { n.libLog.Error("refused a peer connection", "error", err) },
 	})
-	if err := n.startRaft(policy); err != nil {
+	if err := n.raft.Start(); err != nil {
 		n.haltOnStorage(err)
 		return nil, errors.Join(n.Err(), store.Close())
 	}
@@ -132,57 +122,11 @@ func startOn(cfg Config, store *storage.Store, policy compaction) (*Node, error)
 	return n, nil
 }
 
-func (n *Node) startRaft(policy compaction) error {
-	conf := raft.DefaultConfig()
-	conf.LocalID = raft.ServerID(n.self.ID)
-	conf.HeartbeatTimeout = n.cfg.HeartbeatTimeout
-	conf.ElectionTimeout = n.cfg.HeartbeatTimeout
-	conf.LeaderLeaseTimeout = n.cfg.HeartbeatTimeout // no grant or read relies on it
-	conf.CommitTimeout = n.cfg.HeartbeatTimeout / 10
-	conf.MaxAppendEntries = maxAppendEntries
-	conf.SnapshotThreshold = math.MaxUint64 // compactLog counts bytes instead
-	conf.TrailingLogs = policy.trailingEntries
-	conf.ShutdownOnRemove = false
-	conf.NoLegacyTelemetry = true
-	conf.Logger = n.libLog
-
-	n.disk = &timedLog{Log: n.store.Log, slowWrite: n.cfg.slowWrite()}
-	log := storage.FailStop(repairingLog{n.disk, n}, n.haltOnStorage)
-	cache, err := raft.NewLogCache(cachedEntries, log)
-	if err != nil {
-		return err
-	}
-	n.transport = newTransport(n)
-	if n.raft, err = raft.NewRaft(conf, n.fsm, cache, log, n.snapshots, n.transport); err != nil {
-		return errors.Join(err, n.transport.Close())
-	}
-	close(n.started)
-	// The filter runs synchronously, so no change is dropped.
-	n.raft.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
-		if _, ok := o.Data.(raft.LeaderObservation); ok {
-			n.leaderChange.store(struct{}{})
-		}
-		return false
-	}))
-	return nil
-}
-
-// reloadRaft changes settings of the running library.
-func (n *Node) reloadRaft(change func(*raft.ReloadableConfig)) {
-	n.reloadMu.Lock()
-	defer n.reloadMu.Unlock()
-	conf := n.raft.ReloadableConfig()
-	change(&conf)
-	if err := n.raft.ReloadConfig(conf); err != nil {
-		n.cfg.Logger.Error("cannot change the Raft settings", "error", err)
-	}
-}
-
 // run operates the node until it halts, then frees its resources.
 func (n *Node) run() {
 	n.port.Start()
 	var tasks sync.WaitGroup
-	for _, task := range []func(){n.filterInbound, n.maintainMembership, n.maintainUplink, n.leadWhenElected, n.compactLog, n.trackMemberTTL} {
+	for _, task := range []func(){n.raft.Run, n.maintainMembership, n.maintainUplink, n.leadWhenElected, n.trackMemberTTL} {
 		tasks.Go(task)
 	}
 	tasks.Go(n.watchPeers)

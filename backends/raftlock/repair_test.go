@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
+	"github.com/go-dlm/dlm/backends/raftlock/internal/engine"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/storage"
 	"github.com/go-dlm/dlm/driver"
 )
@@ -80,7 +81,7 @@ func TestLeaderRepairsWhatAFollowerNeeds(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				dir, c := t.TempDir(), newCluster(t, 2)
-				c.policy = defaultCompaction
+				c.policy = engine.DefaultCompaction
 				c.start(1)
 				waitReady(t, c.startInDir(0, dir))
 				must(t, c.node(0).TransferLeadership(t.Context(), "n0"))
@@ -88,7 +89,7 @@ func TestLeaderRepairsWhatAFollowerNeeds(t *testing.T) {
 				if compacted {
 					compact(t, c.node(0))
 				} else {
-					for range cachedEntries { // the lease's entry leaves the cache
+					for range engine.CachedEntries { // the lease's entry leaves the cache
 						must(t, c.node(0).catchUp(t.Context()))
 					}
 				}
@@ -143,7 +144,7 @@ func TestNewLeaderRepairsItsSnapshot(t *testing.T) {
 func TestLogIsBoundedInBytes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1)
-		c.policy = compaction{threshold: 256 << 10, trailingEntries: defaultCompaction.trailingEntries}
+		c.policy = engine.Compaction{Threshold: 256 << 10, TrailingEntries: engine.DefaultCompaction.TrailingEntries}
 		b, disk := c.startAll().backend(0), c.disks[0]
 		batch := make([]driver.Renewal, 16)
 		for i := range batch {
@@ -157,7 +158,7 @@ func TestLogIsBoundedInBytes(t *testing.T) {
 			for e, i := new(raft.Log), first; disk.GetLog(i, e) == nil; i++ {
 				size += len(e.Data)
 			}
-			if limit := c.policy.threshold + c.policy.trailingBytes(); size > limit {
+			if limit := c.policy.Threshold + c.policy.TrailingBytes(); size > limit {
 				t.Fatalf("the log has %d bytes, and the limit is %d", size, limit)
 			}
 		}

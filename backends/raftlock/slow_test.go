@@ -2,15 +2,13 @@ package raftlock
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
-	"github.com/hashicorp/raft"
-
+	"github.com/go-dlm/dlm/backends/raftlock/internal/engine"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/longtest"
 )
@@ -121,10 +119,6 @@ func TestSlowNodeCampaignsLast(t *testing.T) {
 		c.slowSyncs(300*ms, slow)
 		grant(t, c.backend(leader), "k", "a")
 		time.Sleep(400 * ms)
-		var resp raft.RequestPreVoteResponse
-		must(t, c.node(slow).requestPreVote(new(raft.RequestPreVoteRequest), &resp, func() error {
-			return errors.New("the slow node campaigns at once")
-		}))
 		c.kill(leader)
 		c.start(leader)
 		waitReady(t, c.node(fast))
@@ -223,10 +217,12 @@ func (c *testCluster) throttle(from, to, bitsPerSecond int) {
 // dropLog leaves the leader only a snapshot to send.
 func (c *testCluster) dropLog(leader int) {
 	n := c.node(leader)
-	for range cachedEntries {
+	for range engine.CachedEntries {
 		must(c.tb, n.Ready(c.tb.Context()))
 	}
-	n.reloadRaft(func(conf *raft.ReloadableConfig) { conf.TrailingLogs = 1 })
+	conf := n.raft.ReloadableConfig()
+	conf.TrailingLogs = 1
+	must(c.tb, n.raft.ReloadConfig(conf))
 	must(c.tb, n.raft.Snapshot().Error())
 }
 
@@ -255,7 +251,7 @@ func TestFollowerCatchesUp(t *testing.T) {
 	} {
 		inBubbles(t, name, func(t *testing.T) {
 			c := newCluster(t, 3)
-			c.policy = defaultCompaction
+			c.policy = engine.DefaultCompaction
 			leader, late, other := c.startAll().roles()
 			if tc.joins {
 				late = 3
@@ -282,49 +278,10 @@ func TestFollowerCatchesUp(t *testing.T) {
 	}
 }
 
-func TestOnlyStoredPiecesAreAcknowledged(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := startDirect(t, 3)
-		leader, follower, _ := c.roles()
-		n, to := c.node(leader), c.node(follower).self
-		term, last := n.raft.CurrentTerm(), n.raft.LastIndex()
-		req := &raft.AppendEntriesRequest{
-			RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.self.ID), Addr: []byte(n.self.raftAddr())},
-			Term:      term, PrevLogEntry: last, PrevLogTerm: term,
-		}
-		for i, size := range []int{maxAppendBytes, 1} {
-			req.Entries = append(req.Entries, &raft.Log{Index: last + 1 + uint64(i), Term: term, Type: raft.LogNoop, Data: make([]byte, size)})
-		}
-		c.disks[follower].onWrite(func() error {
-			c.disks[follower].onWrite(diskFull)
-			return nil
-		})
-		var resp raft.AppendEntriesResponse
-		must(t, n.transport.appendInPieces(to.raftID(), to.raftAddr(), req, &resp))
-		if !resp.Success || len(req.Entries) != 1 {
-			t.Errorf("success is %v for %d entries, but one was stored", resp.Success, len(req.Entries))
-		}
-	})
-}
-
-func TestSilentPeerFailsALargeRequestInTime(t *testing.T) {
-	withCluster(t, func(t *testing.T, c *testCluster) {
-		leader, follower, _ := c.roles()
-		n, to := c.node(leader), c.node(follower).self
-		c.isolate(follower)
-		start := time.Now()
-		req := &raft.AppendEntriesRequest{Entries: []*raft.Log{{Data: make([]byte, 1<<20)}}}
-		err := n.transport.appendInPieces(to.raftID(), to.raftAddr(), req, new(raft.AppendEntriesResponse))
-		if took := time.Since(start); err == nil || took > n.cfg.stallTimeout() {
-			t.Errorf("got error %v after %v", err, took)
-		}
-	})
-}
-
 func TestFollowerVotesAfterItsSnapshotStalls(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3)
-		c.policy = defaultCompaction
+		c.policy = engine.DefaultCompaction
 		leader, late, other := c.startAll().roles()
 		c.kill(late)
 		locks := fill(t, c.backend(leader), 256<<10)
@@ -341,7 +298,7 @@ func TestFollowerVotesAfterItsSnapshotStalls(t *testing.T) {
 func TestLargeReadsDoNotDelayRenewals(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3)
-		c.policy = defaultCompaction
+		c.policy = engine.DefaultCompaction
 		leader, follower, _ := c.startAll().roles()
 		b := c.backend(follower)
 		locks := fill(t, b, 256<<10)

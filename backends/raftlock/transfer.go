@@ -59,9 +59,7 @@ func (n *Node) transfer(ctx context.Context, ref string) (nodeInfo, error) {
 
 // bestSuccessor returns the node with the longest log, and then the fastest disk.
 func bestSuccessor(candidates []probed) probed {
-	return slices.MaxFunc(candidates, func(a, b probed) int {
-		return cmp.Or(cmp.Compare(a.info.LastIndex, b.info.LastIndex), cmp.Compare(b.info.WriteLatency, a.info.WriteLatency))
-	})
+	return slices.MaxFunc(candidates, func(a, b probed) int { return a.info.health().Compare(b.info.health()) })
 }
 
 // handOver starts a transfer once replication to the follower is seen to work.
@@ -79,5 +77,5 @@ func (n *Node) handOver(ctx context.Context, follower endpoint) error {
 	if !replicated {
 		return errors.New("it has not caught up with the leader")
 	}
-	return n.raft.LeadershipTransferToServer(follower.raftID(), follower.raftAddr()).Error()
+	return n.raft.LeadershipTransferToServer(follower.RaftID(), follower.RaftAddr()).Error()
 }

@@ -60,10 +60,10 @@ var memberMutants = []mutant{
 	},
 	{
 		name: "members/removed-node-raises-term",
-		file: "backends/raftlock/inbound.go",
+		file: "backends/raftlock/internal/engine/inbound.go",
 		old:  "!behind && len(voters) > 0",
 		new:  "behind || len(voters) > 0",
-		pkg:  "./backends/raftlock", test: "^TestRemovedNodeCannotRaiseTheTerm$",
+		pkg:  "./backends/raftlock/internal/engine", test: "^TestRemovedNodeCannotRaiseTheTerm$",
 	},
 	{
 		name: "members/successor-grants-at-once",

@@ -4,24 +4,24 @@ package main
 var slowMutants = []mutant{
 	{
 		name: "slow/leader-stays",
-		file: "backends/raftlock/disk.go",
+		file: "backends/raftlock/internal/engine/disk.go",
 		old:  "l.slowSum += l.last",
 		new:  "l.slowSum = l.last",
 		pkg:  "./backends/raftlock", test: "^TestSlowLeaderIsReplaced$/^3s",
 	},
 	{
 		name: "slow/unsent-entries-count-as-stored",
-		file: "backends/raftlock/replication.go",
+		file: "backends/raftlock/internal/engine/replication.go",
 		old:  "req.Entries = req.Entries[:sent]",
 		new:  "resp.LastLog = 0",
-		pkg:  "./backends/raftlock", test: "^TestOnlyStoredPiecesAreAcknowledged$",
+		pkg:  "./backends/raftlock/internal/engine", test: "^TestOnlyStoredPiecesAreAcknowledged$",
 	},
 	{
 		name: "slow/silent-peer-is-excused",
-		file: "backends/raftlock/patience.go",
-		old:  "overdue < 0 && time.Since(last) < n.cfg.HeartbeatTimeout {\n\t\treturn last, true",
-		new:  "overdue < 0 && !last.IsZero() {\n\t\treturn time.Now(), true",
-		pkg:  "./backends/raftlock", test: "^TestSilentPeerFailsALargeRequestInTime$",
+		file: "backends/raftlock/internal/engine/patience.go",
+		old:  "inTransit && time.Since(last) < timing.Heartbeat {\n\t\treturn last, true",
+		new:  "inTransit && !last.IsZero() {\n\t\treturn time.Now(), true",
+		pkg:  "./backends/raftlock/internal/engine", test: "^TestSilentPeerFailsALargeRequestInTime$",
 	},
 	{
 		name: "slow/revived-ticket-hides-deadlock",

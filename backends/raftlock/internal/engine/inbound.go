@@ -1,42 +1,43 @@
-package raftlock
+package engine
 
 import (
 	"io"
+	"slices"
 
 	"github.com/hashicorp/raft"
 )
 
 // filterInbound passes Raft requests to the library until the node halts. It adds
 // the rules for delayed and repeated requests that the library lacks.
-func (n *Node) filterInbound() {
+func (r *Raft) filterInbound() {
 	for {
 		select {
-		case <-n.ctx.Done():
+		case <-r.ctx.Done():
 			return
-		case rpc := <-n.transport.NetworkTransport.Consumer():
+		case rpc := <-r.transport.NetworkTransport.Consumer():
 			switch req := rpc.Command.(type) {
 			case *raft.AppendEntriesRequest:
-				skipCommitted(req, n.raft.AppliedIndex())
+				skipCommitted(req, r.AppliedIndex())
 			case *raft.RequestPreVoteRequest:
-				n.vouchFor(&req.RPCHeader, req.LastLogTerm, req.LastLogIndex)
+				r.vouchFor(&req.RPCHeader, req.LastLogTerm, req.LastLogIndex)
 			case *raft.RequestVoteRequest:
-				n.vouchFor(&req.RPCHeader, req.LastLogTerm, req.LastLogIndex)
+				r.vouchFor(&req.RPCHeader, req.LastLogTerm, req.LastLogIndex)
 			case *raft.InstallSnapshotRequest:
-				if n.hasEntriesOf(req) {
-					go acknowledgeSnapshot(rpc, req, n.raft.CurrentTerm()) // ends with its connection
+				if r.hasEntriesOf(req) {
+					go acknowledgeSnapshot(rpc, req, r.CurrentTerm()) // ends with its connection
 					continue
 				}
-				rpc = n.watchSnapshot(rpc, req.Term)
+				rpc = r.watchSnapshot(rpc, req.Term)
 			}
-			n.passToLibrary(rpc)
+			r.passToLibrary(rpc)
 		}
 	}
 }
 
-func (n *Node) passToLibrary(rpc raft.RPC) {
+func (r *Raft) passToLibrary(rpc raft.RPC) {
 	select {
-	case n.transport.filtered <- rpc:
-	case <-n.ctx.Done():
+	case r.transport.filtered <- rpc:
+	case <-r.ctx.Done():
 	}
 }
 
@@ -47,20 +48,29 @@ func (n *Node) passToLibrary(rpc raft.RPC) {
 //
 // A candidate whose log is behind stays subject to the check. A removed node that
 // still campaigns lacks the entry that removed it, so it cannot raise the term.
-func (n *Node) vouchFor(candidate *raft.RPCHeader, lastTerm, lastIndex uint64) {
-	if m, _ := n.member(string(candidate.ID)); m.voter {
+func (r *Raft) vouchFor(candidate *raft.RPCHeader, lastTerm, lastIndex uint64) {
+	voters := r.voters()
+	if slices.ContainsFunc(voters, func(v Endpoint) bool { return v.ID == string(candidate.ID) }) {
 		return
 	}
-	var last raft.Log
-	if n.store.Log.GetLog(n.raft.LastIndex(), &last) != nil { // a snapshot has replaced it
-		if snapshots, _ := n.store.Snapshots.List(); len(snapshots) > 0 {
-			last = raft.Log{Term: snapshots[0].Term, Index: snapshots[0].Index}
-		}
-	}
+	last := r.lastEntry()
 	behind := lastTerm < last.Term || lastTerm == last.Term && lastIndex < last.Index
-	if voters := n.votersExcept(""); !behind && len(voters) > 0 {
+	if !behind && len(voters) > 0 {
 		candidate.ID = []byte(voters[0].ID)
 	}
+}
+
+// lastEntry returns the term and index of the last entry, even if a snapshot has replaced it.
+func (r *Raft) lastEntry() raft.Log {
+	var last raft.Log
+	if err := r.cfg.Log.GetLog(r.LastIndex(), &last); err == nil {
+		return last
+	}
+	snapshots, _ := r.cfg.Snapshots.List()
+	if len(snapshots) == 0 {
+		return last
+	}
+	return raft.Log{Term: snapshots[0].Term, Index: snapshots[0].Index}
 }
 
 // skipCommitted removes the part of a request that this node knows to be
@@ -72,23 +82,24 @@ func skipCommitted(req *raft.AppendEntriesRequest, committed uint64) {
 	req.LeaderCommitIndex = min(req.LeaderCommitIndex, req.PrevLogEntry+count)
 	if req.PrevLogEntry <= committed {
 		req.Entries = req.Entries[min(committed-req.PrevLogEntry, count):]
-		req.PrevLogEntry, req.PrevLogTerm = 0, 0 // nothing to compare
+		req.PrevLogEntry, req.PrevLogTerm = 0, 0 // tells the library to compare nothing
 	}
 }
 
 // hasEntriesOf reports whether a snapshot brings nothing new. The library would
 // install it anyway, and delete the later entries that this node has acknowledged.
-func (n *Node) hasEntriesOf(req *raft.InstallSnapshotRequest) bool {
-	// The library takes this request, and ignores it for its term, once it has
-	// finished the previous one.
-	n.passToLibrary(raft.RPC{
+func (r *Raft) hasEntriesOf(req *raft.InstallSnapshotRequest) bool {
+	// The library may still be storing entries. It takes the empty request below only
+	// when it has finished, and then ignores it, because its term is 0.
+	r.passToLibrary(raft.RPC{
 		Command: &raft.AppendEntriesRequest{RPCHeader: req.RPCHeader}, RespChan: make(chan raft.RPCResponse, 1),
 	})
 	var last raft.Log
-	inLog := n.store.Log.GetLog(req.LastLogIndex, &last) == nil && last.Term == req.LastLogTerm
-	return inLog || req.LastLogIndex <= n.raft.AppliedIndex()
+	inLog := r.cfg.Log.GetLog(req.LastLogIndex, &last) == nil && last.Term == req.LastLogTerm
+	return inLog || req.LastLogIndex <= r.AppliedIndex()
 }
 
+// acknowledgeSnapshot discards a snapshot, and responds as if it had been installed.
 func acknowledgeSnapshot(rpc raft.RPC, req *raft.InstallSnapshotRequest, term uint64) {
 	_, err := io.Copy(io.Discard, rpc.Reader)
 	rpc.Respond(&raft.InstallSnapshotResponse{Term: term, Success: req.Term >= term}, err)

@@ -1,4 +1,4 @@
-package raftlock
+package engine
 
 import (
 	"context"
@@ -10,9 +10,11 @@ import (
 )
 
 const (
-	// maxAppendEntries is the library's limit. A slow disk syncs once for them all.
+	// maxAppendEntries is the most entries that the library allows in one request.
+	// Large requests help a follower with a slow disk, which syncs once for each.
 	maxAppendEntries = 1024
-	// maxAppendBytes bounds what a broken connection wastes on a slow network.
+	// maxAppendBytes bounds one piece of a request. On a slow network, a broken
+	// connection then wastes the transfer of only that piece.
 	maxAppendBytes = 1 << 20
 )
 
@@ -23,15 +25,18 @@ func (t transport) appendInPieces(
 ) error {
 	piece := *req
 	piece.Entries = firstPiece(req.Entries)
-	if err := t.NetworkTransport.AppendEntries(id, addr, &piece, resp); err != nil || !resp.Success {
+	err := t.NetworkTransport.AppendEntries(id, addr, &piece, resp)
+	if err != nil || !resp.Success {
 		return err
 	}
 	sent := len(piece.Entries)
-	for sent < len(req.Entries) && !t.node.stalled.Load() {
+	for sent < len(req.Entries) && !t.raft.stalled.Load() {
 		last := req.Entries[sent-1]
-		piece.PrevLogEntry, piece.PrevLogTerm, piece.Entries = last.Index, last.Term, firstPiece(req.Entries[sent:])
+		piece.PrevLogEntry, piece.PrevLogTerm = last.Index, last.Term
+		piece.Entries = firstPiece(req.Entries[sent:])
 		var next raft.AppendEntriesResponse
-		if t.NetworkTransport.AppendEntries(id, addr, &piece, &next) != nil || !next.Success {
+		err := t.NetworkTransport.AppendEntries(id, addr, &piece, &next)
+		if err != nil || !next.Success {
 			break
 		}
 		sent += len(piece.Entries)
@@ -42,46 +47,57 @@ func (t transport) appendInPieces(
 	return nil
 }
 
+// firstPiece returns the leading entries that fit into maxAppendBytes, and at least one.
 func firstPiece(entries []*raft.Log) []*raft.Log {
 	size := 0
 	for i, e := range entries {
-		if size += len(e.Data); size > maxAppendBytes && i > 0 {
+		size += len(e.Data)
+		if size > maxAppendBytes && i > 0 {
 			return entries[:i]
 		}
 	}
 	return entries
 }
 
-var errSenderSilent = errors.New("the leader that sends the snapshot has fallen silent")
+var (
+	errSenderSilent = errors.New("the leader that sends the snapshot has fallen silent")
+	errStopped      = errors.New("raftlock: the node has stopped")
+)
 
 // watchSnapshot returns a request that fails when its sender falls silent. The
 // library reads a snapshot in its main loop without a deadline, and cannot vote meanwhile.
-func (n *Node) watchSnapshot(rpc raft.RPC, term uint64) raft.RPC {
+func (r *Raft) watchSnapshot(rpc raft.RPC, term uint64) raft.RPC {
 	reader, writer := io.Pipe()
-	responded, progress := make(chan raft.RPCResponse, 1), make(chan struct{}, 1)
-	copying, finish := context.WithCancel(n.ctx)
+	responded := make(chan raft.RPCResponse, 1)
+	progress := make(chan struct{}, 1)
+	copying, finish := context.WithCancel(r.ctx)
+
+	// The library reads from a pipe, which unlike the connection can be interrupted.
 	go func() {
 		defer finish()
 		_, err := io.Copy(progressWriter{writer, progress}, rpc.Reader)
 		writer.CloseWithError(err)
-		// The connection reads its next request after the response.
+		// The transport reads the next request once it has sent the response, so
+		// nothing of this snapshot may be left on the connection by then.
 		_, _ = io.Copy(io.Discard, rpc.Reader)
 		select {
 		case resp := <-responded:
 			rpc.RespChan <- resp
-		case <-n.ctx.Done():
+		case <-r.ctx.Done():
 			rpc.Respond(nil, errStopped)
 		}
 	}()
+
+	// A transfer without progress is given up, unless its sender's heartbeats still arrive.
 	go func() {
-		defer writer.CloseWithError(errSenderSilent) // no effect after the copy
+		defer writer.CloseWithError(errSenderSilent) // has no effect once the copy has closed the pipe
 		for {
 			select {
 			case <-progress:
 			case <-copying.Done():
 				return
-			case <-time.After(n.cfg.stallTimeout()):
-				if heard, ok := n.recentLeader(); !ok || heard.term != term {
+			case <-time.After(r.cfg.Timing.StallTimeout()):
+				if heard, ok := r.recentLeader(); !ok || heard.term != term {
 					return
 				}
 			}
@@ -97,9 +113,6 @@ type progressWriter struct {
 }
 
 func (w progressWriter) Write(p []byte) (int, error) {
-	select {
-	case w.progress <- struct{}{}:
-	default:
-	}
+	signal(w.progress)
 	return w.Writer.Write(p)
 }

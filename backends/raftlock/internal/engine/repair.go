@@ -1,4 +1,4 @@
-package raftlock
+package engine
 
 import (
 	"errors"
@@ -15,8 +15,10 @@ import (
 // memory is intact, and the library would try the same file forever.
 type repairingSnapshots struct {
 	raft.SnapshotStore
-	node   *Node
-	opened atomic.Pointer[raft.SnapshotMeta] // the first, which the node started from
+	raft *Raft
+	// opened is the first snapshot that was read, or nil. A node that has a snapshot
+	// reads it at its start.
+	opened atomic.Pointer[raft.SnapshotMeta]
 }
 
 func (s *repairingSnapshots) List() ([]*raft.SnapshotMeta, error) {
@@ -37,26 +39,29 @@ func (s *repairingSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser,
 	return meta, content, nil
 }
 
-// repair ignores all but a leader, which reads a snapshot only for a follower.
+// repair requests a new snapshot if this node leads. A leader reads its snapshot
+// only to send it to a follower.
 func (s *repairingSnapshots) repair(cause error) {
-	if n := s.node; n.hasStarted() && n.raft.State() == raft.Leader {
-		n.libLog.Error("cannot read the snapshot that a follower needs; writing a new one", "error", cause)
-		n.fsm.growth.requestSnapshot()
+	r := s.raft
+	if r.hasStarted() && r.State() == raft.Leader {
+		r.cfg.LibraryLogger.Error("cannot read the snapshot that a follower needs; writing a new one", "error", cause)
+		r.growth.requestSnapshot()
 	}
 }
 
 // rewrite stores the snapshot that the node started from again. The library takes
 // none until it has applied an entry, which may need the follower's vote.
 func (s *repairingSnapshots) rewrite() error {
-	meta, current := s.opened.Load(), s.node.fsm.copyState()
-	if meta == nil || current.Index() > meta.Index {
+	meta := s.opened.Load()
+	data, index := s.raft.cfg.State.Copy()
+	if meta == nil || index > meta.Index {
 		return nil
 	}
 	sink, err := s.Create(meta.Version, meta.Index, meta.Term, meta.Configuration, meta.ConfigurationIndex, nil)
 	if err != nil {
 		return err
 	}
-	if _, err := sink.Write(current.Encode()); err != nil {
+	if _, err := sink.Write(data); err != nil {
 		return errors.Join(err, sink.Cancel())
 	}
 	return sink.Close()
@@ -65,25 +70,16 @@ func (s *repairingSnapshots) rewrite() error {
 // repairingLog replaces a damaged entry by a snapshot, if it has been applied.
 type repairingLog struct {
 	storage.Log
-	node *Node
+	raft *Raft
 }
 
 func (l repairingLog) GetLog(index uint64, e *raft.Log) error {
-	n := l.node
+	r := l.raft
 	err := l.Log.GetLog(index, e)
-	if !errors.Is(err, wire.ErrDamaged) || !n.hasStarted() || index > n.fsm.stats().Index {
+	if !errors.Is(err, wire.ErrDamaged) || !r.hasStarted() || index > r.cfg.State.Applied() {
 		return err
 	}
-	n.libLog.Error("cannot read a log entry that a follower needs; writing a new snapshot", "error", err)
-	n.fsm.growth.dropLog()
+	r.cfg.LibraryLogger.Error("cannot read a log entry that a follower needs; writing a new snapshot", "error", err)
+	r.growth.dropLog()
 	return raft.ErrLogNotFound // the library then sends the snapshot
-}
-
-func (n *Node) hasStarted() bool {
-	select {
-	case <-n.started:
-		return true
-	default:
-		return false
-	}
 }
