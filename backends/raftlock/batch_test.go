@@ -8,6 +8,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/go-dlm/dlm/backends/raftlock/internal/formation"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/batch"
 )
@@ -78,7 +79,7 @@ func TestRefusingNodeServesOnlyTheReleasesOfABatch(t *testing.T) {
 		b := c.backend(follower)
 		lease := grant(t, b, "held", "o")
 		synctest.Wait()
-		c.node(follower).refusal.store(&refusal{kind: ErrSplitCluster, conflict: true})
+		c.node(follower).refusal.store(&refusal{Cause: formation.ForeignPeer})
 		runSteps(t.Context(), t, b, []batch.Step{acquireStep("free", "o"), releaseStep(lease)}, ErrSplitCluster, nil)
 	})
 }

@@ -108,7 +108,7 @@ func (n *Node) memberFindings(ctx context.Context, members []probed) []driver.Fi
 			continue
 		}
 		requests.Go(func() {
-			info, err := n.control(ctx, m.endpoint, controlRequest{Action: actionFindings})
+			info, err := n.control(ctx, m.Endpoint, controlRequest{Action: actionFindings})
 			if findings[i] = info.Findings; err != nil {
 				findings[i] = []driver.Finding{{Check: "certificates", Server: m.Name, Severity: driver.SeverityUnknown, Detail: err.Error()}}
 			}

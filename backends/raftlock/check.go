@@ -5,8 +5,10 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"slices"
 	"time"
 
+	"github.com/go-dlm/dlm/backends/raftlock/internal/formation"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/link"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/certs"
@@ -34,6 +36,39 @@ func (b *Backend) Check(ctx context.Context) ([]driver.Finding, error) {
 		return nil, err
 	}
 	return append(n.dropOutdated(findings), n.checkPeerSecurity(), n.checkCapacity()), nil
+}
+
+// checkPeerList reports a refusal, or else the listed peers of other clusters.
+func (n *Node) checkPeerList(ctx context.Context) []driver.Finding {
+	if r := n.awaitVerdict(ctx); r != nil {
+		return []driver.Finding{refusalFinding(n.self.Name, r)}
+	}
+	responses := responsesOf(n.probeAll(ctx, atAddresses(n.cfg.Peers)))
+	return consult(n, func(m formation.Moment) (findings []driver.Finding) {
+		for _, p := range m.ForeignPeers(responses) {
+			findings = append(findings, driver.Finding{
+				Check: "membership", Server: n.self.Name, Severity: driver.SeverityWarning,
+				Detail: m.DescribeForeign(p), Fix: m.AdviceOnForeign(p.Report),
+			})
+		}
+		return findings
+	})
+}
+
+func refusalFinding(node string, r *refusal) driver.Finding {
+	return driver.Finding{Check: "membership", Server: node, Severity: driver.SeverityCritical, Detail: r.Problem(), Fix: r.Cause.Fix()}
+}
+
+// dropOutdated removes the findings about a membership from which the node is excluded.
+func (n *Node) dropOutdated(findings []driver.Finding) []driver.Finding {
+	r := n.currentRefusal()
+	if !r.Excluded() {
+		return findings
+	}
+	current := slices.DeleteFunc(findings, func(f driver.Finding) bool {
+		return slices.Contains([]string{"membership", "leader", "quorum", "member"}, f.Check)
+	})
+	return append([]driver.Finding{refusalFinding(n.self.Name, r)}, current...)
 }
 
 func (n *Node) checkLeader(ctx context.Context) driver.Finding {
@@ -70,7 +105,7 @@ func (n *Node) checkMember(m probed, newest uint64) driver.Finding {
 		if _, known := n.leader(); !known {
 			f.Fix = "start the node; removing it needs a leader"
 		}
-	case !m.voter || lag > lagWarning:
+	case !m.Voter || lag > lagWarning:
 		f.Detail, f.Fix = fmt.Sprintf("catching up, %d entries behind", lag), "if this lasts, check the node's disk and network"
 	case m.info.Limits != n.cfg.limits():
 		f.Detail = "its limits differ from those of " + n.self.Name

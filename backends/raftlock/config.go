@@ -16,6 +16,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/engine"
+	"github.com/go-dlm/dlm/backends/raftlock/internal/formation"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/state"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/history"
@@ -212,7 +213,7 @@ func (c *Config) setDefaults() {
 }
 
 func (c *Config) standalone() bool {
-	return !c.AwaitAdd && (len(c.Peers) == 0 || slices.Equal(c.Peers, []string{c.Advertise}))
+	return formation.Settings{Self: endpoint{Addr: c.Advertise}, Peers: c.Peers, AwaitAdd: c.AwaitAdd}.Standalone()
 }
 
 func (c *Config) limits() state.Limits {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/go-dlm/dlm/backends/raftlock/internal/formation"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/link"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/peer"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/state"
@@ -45,27 +46,11 @@ type controlResponse struct {
 
 // nodeInfo is what a node reports about itself.
 type nodeInfo struct {
-	Self       endpoint     `json:"self"`
-	Leader     endpoint     `json:"leader"`
-	ClusterID  string       `json:"cluster_id"`
-	Standalone bool         `json:"standalone"`
-	Peers      []string     `json:"peers"`
-	Restore    Backup       `json:"restore"`
-	Limits     state.Limits `json:"limits"`
-	Applied    uint64       `json:"applied"`
-	LastIndex  uint64       `json:"last_index"`
-	// EntryVersion is the latest that the node applies. Older releases omit it.
-	EntryVersion uint8 `json:"entry_version"`
+	formation.Report
+	Applied uint64 `json:"applied"`
 
-	// Older releases omit the rest.
-	Instance string        `json:"instance,omitempty"` // random for each start
-	Uptime   time.Duration `json:"uptime,omitempty"`
-	Members  []endpoint    `json:"members,omitempty"` // with the addresses that this node dials
-	Alone    bool          `json:"alone,omitempty"`   // it is the only voter
-	Copy     bool          `json:"copy,omitempty"`    // see detectCopy
-	Remains  *remains      `json:"remains,omitempty"` // only between clusters
-	MetTTL   time.Duration `json:"met_ttl,omitempty"` // see metTTL
-	Halted   bool          `json:"halted,omitempty"`  // a conflict keeps it from granting and renewing
+	// Older releases omit the rest. EntryVersion is the latest that the node applies.
+	EntryVersion uint8 `json:"entry_version"`
 
 	WriteLatency time.Duration `json:"write_latency,omitempty"`
 	Writing      bool          `json:"writing,omitempty"`    // so the latency may turn out higher
@@ -77,20 +62,21 @@ type nodeInfo struct {
 }
 
 func (n *Node) info() nodeInfo {
-	leader, _ := n.leader()
-	refused, _ := n.refusal.load()
-	health := n.raft.Health()
-	var members []endpoint
-	for _, m := range n.members() {
-		members = append(members, n.book.locate(m.endpoint))
+	report := consult(n, formation.Moment.Report)
+	// Peers get the addresses that this node dials, which may be newer than the stored ones.
+	report.Leader = n.book.locate(report.Leader)
+	for i, m := range report.Members {
+		report.Members[i] = n.book.locate(m)
 	}
+	health := n.raft.Health()
 	return nodeInfo{
-		Self: n.self, Leader: n.book.locate(leader), ClusterID: n.currentCluster().ID,
-		Standalone: n.cfg.standalone(), Peers: n.cfg.Peers, Restore: n.origin, Limits: n.cfg.limits(),
-		Applied: n.fsm.stats().Index, LastIndex: health.LastIndex, EntryVersion: state.EntryVersion,
-		Instance: n.instance, Uptime: time.Since(n.startedAt), Members: members, Alone: n.alone(), Copy: n.isCopy.Load(),
-		WriteLatency: health.WriteLatency, Writing: health.Writing, ReadLinks: true, HasFindings: true, MetTTL: n.metTTL(),
-		Halted: refused != nil && refused.conflict,
+		Report:       report,
+		Applied:      n.fsm.stats().Index,
+		EntryVersion: state.EntryVersion,
+		WriteLatency: health.WriteLatency,
+		Writing:      health.Writing,
+		ReadLinks:    true,
+		HasFindings:  true,
 	}
 }
 
@@ -174,7 +160,7 @@ func (n *Node) askAll(ctx context.Context, nodes []member, req controlRequest) [
 	var probes sync.WaitGroup
 	for i, m := range nodes {
 		probes.Go(func() {
-			info, err := n.ask(ctx, m.endpoint, req)
+			info, err := n.ask(ctx, m.Endpoint, req)
 			results[i] = probed{m, info, err}
 		})
 	}

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/go-dlm/dlm/backends/raftlock/internal/formation"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/peer"
 )
 
@@ -130,7 +131,8 @@ func (n *Node) learnAddress(h peer.Hello) {
 	}
 }
 
-// survey probes every address that the node knows, and updates the address book.
+// survey probes every address that the node knows, and updates the address book and
+// the formation's record.
 func (n *Node) survey(ctx context.Context) []probed {
 	if n.cfg.standalone() {
 		return nil
@@ -144,81 +146,14 @@ func (n *Node) survey(ctx context.Context) []probed {
 	addrs = slices.DeleteFunc(slices.Compact(addrs), func(addr string) bool { return !isDialable(addr) })
 	responses := n.askAll(ctx, atAddresses(addrs), controlRequest{Action: actionProbe, Sender: n.introduction()})
 	n.book.update(n.self.ID, members, responses)
-	n.noteClusters(n.listedPeers(responses))
-	n.trackRivals(responses)
-	for _, p := range responses {
-		n.recordRemains(p.info)
-	}
+	_ = n.advance(func(m formation.Moment) { m.Observe(responsesOf(responses)) })
 	return responses
 }
 
 // atAddresses returns targets that stand for whichever node has the address.
 func atAddresses(addrs []string) (targets []member) {
 	for _, addr := range addrs {
-		targets = append(targets, member{endpoint: endpoint{Addr: addr}})
+		targets = append(targets, member{Endpoint: endpoint{Addr: addr}})
 	}
 	return targets
-}
-
-// watchPeers surveys the peers: often while something is wrong, otherwise seldom.
-func (n *Node) watchPeers() {
-	lastConflict := n.startedAt
-	for n.cfg.Listener != nil && n.ctx.Err() == nil && !n.isCopy.Load() {
-		responses := n.survey(n.ctx)
-		if n.ctx.Err() != nil {
-			return
-		}
-		verdict := cmp.Or(n.detectCopy(responses), n.detectExclusion(n.ctx, responses), n.detectSplit(responses))
-		if verdict == nil {
-			verdict = n.awaitRivals(lastConflict)
-		} else if verdict.conflict {
-			lastConflict = time.Now()
-			if !n.info().Halted {
-				n.book.requestSurvey() // tells the peers, before an operator stops this node
-			}
-		}
-		n.setRefusal(verdict)
-		pause := n.cfg.controlTimeout()
-		if verdict != nil && !verdict.conflict {
-			pause = 0
-		} else if verdict != nil || slices.ContainsFunc(responses, func(p probed) bool { return n.isForeign(p.info) }) {
-			pause = n.cfg.HeartbeatTimeout
-		}
-		next := time.After(pause)
-		sleep(n.ctx, n.cfg.pollInterval())
-		select {
-		case <-n.ctx.Done():
-		case <-n.book.due:
-		case <-next:
-		}
-	}
-}
-
-// isTwin reports whether another process runs with this node's ID.
-func (n *Node) isTwin(info nodeInfo) bool {
-	return info.Self.ID == n.self.ID && info.Instance != n.instance
-}
-
-// detectCopy disconnects this node for good if it runs on a copy of the data
-// directory of a running member. The copy has the shorter log, or started later.
-// Copies of a cluster of one are separate clusters; see detectSplit.
-func (n *Node) detectCopy(responses []probed) *refusal {
-	own := n.info()
-	for _, p := range responses {
-		twin := p.info
-		if !n.isTwin(twin) || twin.Copy || twin.Alone || own.Alone {
-			continue
-		}
-		older := twin.Uptime > own.Uptime || twin.Instance == "" // a release that reports neither
-		if twin.LastIndex > own.LastIndex || twin.LastIndex == own.LastIndex && older {
-			n.isCopy.Store(true)
-			n.port.Disconnect()
-			return &refusal{
-				kind: ErrNoLeader, conflict: true, cause: "it runs on a copy of the data directory of another member",
-				detail: "That member is " + twin.Self.Name + " at " + p.Addr + ".",
-				fix:    "Stop this node, and start it on an empty data directory with a name of its own.",
-			}
-		}
-	}
-	return nil
 }

@@ -31,7 +31,7 @@ func wantMembers(t *testing.T, n *Node, want string) {
 		var list []string
 		for _, m := range n.members() {
 			port := strings.TrimPrefix(m.Addr, "127.0.0.1:")
-			list = append(list, m.Name+"@"+port+map[bool]string{false: "(no vote)"}[m.voter])
+			list = append(list, m.Name+"@"+port+map[bool]string{false: "(no vote)"}[m.Voter])
 		}
 		slices.Sort(list)
 		got = strings.Join(list, " ")
@@ -239,7 +239,7 @@ func TestNewNodeReplacesOnlyItsPredecessor(t *testing.T) {
 // The leader has not stored the move yet. With default names, its old name is the address too.
 func TestMovedMemberIsNoPredecessor(t *testing.T) {
 	for _, name := range []string{"n2", "old:1"} {
-		moved := member{endpoint{ID: "moved", Name: name, Addr: "old:1"}, true}
+		moved := member{Endpoint: endpoint{ID: "moved", Name: name, Addr: "old:1"}, Voter: true}
 		running := map[string]string{"moved": strings.Replace(name, "old", "new", 1)}
 		got, err := choosePredecessor(endpoint{ID: "new", Name: "old:1", Addr: "old:1"}, []member{moved}, running)
 		if err != nil || got != (member{}) {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/go-dlm/dlm/backends/raftlock/internal/formation"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/state"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/wire"
 	"github.com/go-dlm/dlm/driver"
@@ -12,12 +13,12 @@ import (
 var (
 	// ErrNoLeader reports that the node cannot reach a leader. It comes inside a
 	// [*driver.UnreachableError].
-	ErrNoLeader = errors.New("raftlock: no leader")
+	ErrNoLeader = formation.ErrNoLeader
 
 	// ErrSplitCluster reports that the node grants nothing, because another cluster
 	// may grant the same keys. Its message says what to do. A refused call also
 	// matches [driver.ErrNotApplied].
-	ErrSplitCluster = errors.New("raftlock: the peers do not form one cluster")
+	ErrSplitCluster = formation.ErrSplitCluster
 
 	// ErrCapacity refuses a request that would exceed [Config.MaxLocks] or
 	// [Config.MaxWaiters]. It matches [driver.ErrNotApplied].

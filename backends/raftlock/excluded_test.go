@@ -4,10 +4,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/go-dlm/dlm/backends/raftlock/internal/formation"
 	"github.com/go-dlm/dlm/driver"
 )
 
@@ -18,11 +20,11 @@ func (c *testCluster) wantExcluded(t *testing.T, i int, cause string) {
 	c.wantRefusal(t, i, cause)
 	wantPublic(t, c.node(i), cause)
 	_, err := c.backend(i).Inspect(t.Context(), "k")
-	wantError(t, err, ErrNoLeader, startEmpty)
+	wantError(t, err, ErrNoLeader, formation.StartEmpty)
 	findings, err := c.backend(i).Check(t.Context())
 	must(t, err)
 	for _, f := range findings {
-		if f.Severity != driver.SeverityOK && !strings.HasSuffix(f.Fix, startEmpty) {
+		if f.Severity != driver.SeverityOK && !strings.HasSuffix(f.Fix, formation.StartEmpty) {
 			t.Errorf("finding %+v", f)
 		}
 	}
@@ -97,12 +99,17 @@ func TestStalePeerExcludesNoMember(t *testing.T) {
 		defer c.disks[stale].stall()()
 		n := c.start(3, withPeers(leader))
 		waitReady(t, n)
-		responses := n.survey(t.Context())
-		if !n.omitsSelf(c.node(stale).info()) {
+		responses := responsesOf(n.survey(t.Context()))
+		if slices.Contains(c.node(stale).info().Members, n.self) {
 			t.Fatal("the follower is not stale")
 		}
-		if r := n.detectRemoval(t.Context(), responses); r != nil {
-			t.Error(r)
+		verdict := consult(n, func(m formation.Moment) *refusal {
+			m.Leader = endpoint{}
+			verdict, _ := m.Decide(formation.Survey{Responses: responses, Witnesses: responses})
+			return verdict
+		})
+		if verdict != nil {
+			t.Error(verdict)
 		}
 	})
 }

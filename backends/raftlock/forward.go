@@ -93,12 +93,12 @@ func (n *Node) unavailable(ctx context.Context) error {
 		if _, ok := n.member(n.self.ID); !ok {
 			reason = "is not a member of a cluster"
 		}
-		if r := n.exclusion(); r != nil {
-			reason = "cannot serve: " + r.cause + ". " + r.fix
+		if r := n.currentRefusal(); r.Excluded() {
+			reason = "cannot serve: " + r.Cause.String() + ". " + r.Cause.Fix()
 		} else if joinErr, _ := n.joinErr.load(); joinErr != nil {
 			reason += ": " + joinErr.Error()
-		} else if r := n.currentRefusal(); r != nil && r.conflict {
-			reason += ": " + r.cause
+		} else if r := n.currentRefusal(); r.Conflict() {
+			reason += ": " + r.Cause.String()
 		}
 		if problem := n.certificateProblem(); !strings.Contains(reason, problem) {
 			reason += ": " + problem

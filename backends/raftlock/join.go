@@ -1,14 +1,15 @@
 package raftlock
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/go-dlm/dlm/backends/raftlock/internal/formation"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/peer"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/storage"
 )
@@ -42,7 +43,8 @@ func (n *Node) adoptCluster(c storage.Cluster) error {
 // the first cluster that addresses Raft traffic to its ID.
 func (n *Node) checkCluster(h peer.Hello) error {
 	if h.Service == peer.Raft && h.Cluster.ID != "" && n.currentCluster().ID == "" {
-		if r := n.checkClaims(h.Cluster.ID); r != nil {
+		r := consult(n, func(m formation.Moment) *refusal { return m.CheckClaims(h.Cluster.ID) })
+		if r != nil {
 			return r
 		}
 		if err := n.adoptCluster(h.Cluster); err != nil {
@@ -79,17 +81,17 @@ func (n *Node) advanceMembership() error {
 	members := n.members()
 	self, isMember := n.member(n.self.ID)
 	switch {
-	case n.isCopy.Load():
+	case n.isCopy():
 		return nil
 	case len(members) == 0:
 		return n.createOrJoin(ctx)
 	case !isMember: // removed, or still replaying older entries
 		return nil
-	case self.endpoint != n.self && n.raft.State() == raft.Leader:
+	case self.Endpoint != n.self && n.raft.State() == raft.Leader:
 		return n.readdressSelf(ctx)
-	case self.endpoint != n.self && len(members) > 1:
+	case self.Endpoint != n.self && len(members) > 1:
 		return n.requestAdd(ctx, n.probeAll(ctx, members))
-	case !self.voter:
+	case !self.Voter:
 		if n.catchUp(ctx) != nil {
 			return errors.New("it has not caught up with the leader")
 		}
@@ -100,107 +102,44 @@ func (n *Node) advanceMembership() error {
 	return nil
 }
 
-// createOrJoin finds the cluster of a node without a log. Creating one needs all
-// peers to be new, so a member that lost its disk never starts a second cluster.
+// createOrJoin carries out the plan of a node without a log.
 func (n *Node) createOrJoin(ctx context.Context) error {
-	if n.cfg.AwaitAdd {
-		return errors.New("it has not been added yet")
-	}
-	if r, _ := n.refusal.load(); r != nil {
-		return nil // a standalone node that may have been a member
-	}
-	others := atAddresses(slices.DeleteFunc(slices.Clone(n.cfg.Peers), func(addr string) bool { return addr == n.self.Addr }))
-	if len(others) > 0 && time.Since(n.startedAt) < 2*n.cfg.pollInterval() {
-		return nil // a leader that misses a member at this address dials it by then
-	}
-	peers := n.probeAll(ctx, others)
-	n.noteClusters(peers)
-	cluster, err := n.chooseCluster(peers)
-	if err != nil {
-		return err
-	}
-	if r := n.checkClaims(cluster); r != nil {
-		return r
-	}
-	if slices.ContainsFunc(peers, func(p probed) bool { return p.info.ClusterID != "" }) {
-		return n.requestAdd(ctx, slices.DeleteFunc(peers, func(p probed) bool { return p.info.ClusterID != cluster }))
-	}
-	founders := []nodeInfo{n.info()}
-	for _, p := range peers {
-		if err := n.checkFounder(p); err != nil {
-			return err
-		}
-		founders = append(founders, p.info)
-	}
-	if len(others) > 0 && n.cfg.Peers[0] != n.self.Addr {
-		return nil // the first in the sorted list creates the cluster
-	}
-	return n.createCluster(founders)
-}
-
-// chooseCluster returns the cluster to join, or "" if all peers are new. A working
-// cluster takes precedence over nodes that run alone or have lost their majority.
-func (n *Node) chooseCluster(peers []probed) (string, error) {
-	if own := n.currentCluster().ID; own != "" {
-		return own, nil
-	}
-	peers = slices.DeleteFunc(slices.Clone(peers), func(p probed) bool { return p.info.ClusterID == "" })
-	working := slices.DeleteFunc(slices.Clone(peers), func(p probed) bool { return !inWorkingCluster(p.info, peers) })
-	if len(working) > 0 {
-		peers = working
-	}
-	if len(peers) == 0 {
-		return "", nil
-	}
-	for _, p := range peers {
-		if first := peers[0]; p.info.ClusterID != first.info.ClusterID {
-			return "", &refusal{
-				kind: ErrSplitCluster, cause: "it cannot join, because its listed peers belong to different clusters",
-				detail: fmt.Sprintf("Peer %s is in cluster %s, and %s in %s.", first.Addr, first.info.ClusterID, p.Addr, p.info.ClusterID),
-				fix:    mergeAdvice,
-			}
-		}
-	}
-	return peers[0].info.ClusterID, nil
-}
-
-func (n *Node) checkFounder(p probed) error {
+	others := slices.DeleteFunc(slices.Clone(n.cfg.Peers), func(addr string) bool { return addr == n.self.Addr })
+	peers := n.probeAll(ctx, atAddresses(others))
+	var plan formation.Plan
+	var planErr error
+	saveErr := n.advance(func(m formation.Moment) { plan, planErr = m.Plan(responsesOf(peers)) })
 	switch {
-	case p.err != nil:
-		return p.err
-	case p.info.Self.Addr != p.Addr:
-		return fmt.Errorf("peer %s advertises itself as %q; list that address", p.Addr, p.info.Self.Addr)
-	case !slices.Contains(n.cfg.Peers, n.self.Addr):
-		return fmt.Errorf("no peer has a cluster yet, and the peer list lacks this node's address %s", n.self.Addr)
-	case !slices.Equal(p.info.Peers, n.cfg.Peers):
-		return fmt.Errorf("peer %s has a different peer list, %q", p.Addr, p.info.Peers)
+	case saveErr != nil || planErr != nil:
+		return cmp.Or(saveErr, planErr)
+	case plan.Join != "":
+		return n.requestAdd(ctx, slices.DeleteFunc(peers, func(p probed) bool { return p.info.ClusterID != plan.Join }))
+	case len(plan.Founders) > 0:
+		return n.createCluster(plan)
 	}
 	return nil
 }
 
-func (n *Node) createCluster(founders []nodeInfo) error {
-	cluster := storage.Cluster{ID: storage.NewID()}
-	var conf raft.Configuration
-	for _, f := range founders {
-		cluster.TokenFloor = max(cluster.TokenFloor, f.Restore.TokenFloor)
-		cluster.GrantDelay = max(cluster.GrantDelay, f.Restore.GrantDelay)
-		conf.Servers = append(conf.Servers, raft.Server{ID: f.Self.RaftID(), Address: f.Self.RaftAddr()})
-	}
-	restored := isRestored(cluster)
-	if err := n.inheritPause(&cluster, founders); err != nil {
-		return err
-	}
+func (n *Node) createCluster(plan formation.Plan) error {
+	cluster := storage.Cluster{ID: storage.NewID(), TokenFloor: plan.Origin.TokenFloor, GrantDelay: plan.Origin.GrantDelay}
 	if err := n.adoptCluster(cluster); err != nil {
 		return err
+	}
+	var conf raft.Configuration
+	for _, f := range plan.Founders {
+		conf.Servers = append(conf.Servers, raft.Server{ID: f.RaftID(), Address: f.RaftAddr()})
 	}
 	if err := n.raft.BootstrapCluster(conf).Error(); err != nil {
 		n.haltOnStorage(fmt.Errorf("cannot create the cluster; start again on an empty directory: %w", err))
 		return err
 	}
-	if restored {
+	if plan.Restored {
 		n.logRestore(cluster.GrantDelay)
+	} else if cluster.GrantDelay > 0 {
+		n.cfg.Logger.Warn("grants are paused: these nodes have met an earlier cluster, whose holders may still be working; "+
+			"if its leases end sooner, run `dlm cluster shorten-pause`", "grant_delay", cluster.GrantDelay)
 	}
-	n.cfg.Logger.Info("cluster created", "cluster", n.currentCluster().ID, "members", len(founders))
+	n.cfg.Logger.Info("cluster created", "cluster", n.currentCluster().ID, "members", len(plan.Founders))
 	return nil
 }
 

@@ -8,18 +8,17 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/go-dlm/dlm/backends/raftlock/internal/engine"
+	"github.com/go-dlm/dlm/backends/raftlock/internal/formation"
+	"github.com/go-dlm/dlm/backends/raftlock/internal/state"
 	"github.com/go-dlm/dlm/driver"
 )
 
-type member struct {
-	endpoint
-	voter bool
-}
+type member = formation.Member
 
 // members returns the latest membership in this node's log.
 func (n *Node) members() (list []member) {
 	for _, s := range n.raft.GetConfiguration().Configuration().Servers {
-		list = append(list, member{engine.ParseEndpoint(s.Address), s.Suffrage == raft.Voter})
+		list = append(list, member{Endpoint: engine.ParseEndpoint(s.Address), Voter: s.Suffrage == raft.Voter})
 	}
 	return list
 }
@@ -34,7 +33,7 @@ func (n *Node) member(id string) (member, bool) {
 }
 
 func (n *Node) votersExcept(id string) []member {
-	return slices.DeleteFunc(n.members(), func(m member) bool { return !m.voter || m.ID == id })
+	return slices.DeleteFunc(n.members(), func(m member) bool { return !m.Voter || m.ID == id })
 }
 
 // resolve finds a member by its ID, name or peer address.
@@ -61,7 +60,7 @@ func (n *Node) AddMember(ctx context.Context, addr string) (Member, error) {
 		return Member{}, err
 	}
 	for {
-		if m, _ := n.member(info.Self.ID); m.voter {
+		if m, _ := n.member(info.Self.ID); m.Voter {
 			return n.probeAll(ctx, []member{m})[0].describe(), nil
 		}
 		if err := n.interrupted(ctx); err != nil {
@@ -111,14 +110,14 @@ func (n *Node) addNonvoter(ctx context.Context, addr string) (nodeInfo, error) {
 	}
 	node := info.Self
 	known, isMember := n.member(node.ID)
-	if known.endpoint == node && !n.isForeign(info) {
+	if known.Endpoint == node && !n.isForeign(info) {
 		return info, nil
 	}
 	if err := n.checkCandidate(ctx, info); err != nil {
 		return info, err
 	}
 	if isMember {
-		return info, n.readdress(ctx, known.endpoint, node)
+		return info, n.readdress(ctx, known.Endpoint, node)
 	}
 	if err := n.makeRoom(ctx, node); err != nil {
 		return info, err
@@ -141,6 +140,19 @@ func (n *Node) makeRoom(ctx context.Context, node endpoint) error {
 	return n.absorbRemains(ctx, node.Addr)
 }
 
+// absorbRemains runs before a node is added, which may have been in another cluster.
+// The entry also raises the tokens to the clock, which covers clusters that nobody saw.
+func (n *Node) absorbRemains(ctx context.Context, addr string) error {
+	origin := consult(n, func(m formation.Moment) formation.Origin { return m.Inheritance(addr) })
+	carried := Backup{TokenFloor: origin.TokenFloor, GrantDelay: origin.GrantDelay}
+	if err := n.apply(ctx, carried.op(state.Restore)).Err; err != nil || carried.GrantDelay == 0 {
+		return err
+	}
+	n.cfg.Logger.Warn("grants are paused until the leases of a merged cluster have run out; "+
+		"if they end sooner, run `dlm cluster shorten-pause`", "grant_delay", carried.GrantDelay)
+	return n.advance(formation.Moment.NoteInherited)
+}
+
 func (n *Node) checkCandidate(ctx context.Context, candidate nodeInfo) error {
 	if n.isForeign(candidate) {
 		return fmt.Errorf("%w: node %s belongs to another cluster, %s", driver.ErrInvalid, candidate.Self.Name, candidate.ClusterID)
@@ -158,7 +170,7 @@ func (n *Node) checkCandidate(ctx context.Context, candidate nodeInfo) error {
 		}
 		return nil
 	}
-	if original, err := n.probe(ctx, known.endpoint); candidate.Copy || err == nil && original.Self != node {
+	if original, err := n.probe(ctx, known.Endpoint); candidate.Copy || err == nil && original.Self != node {
 		return fmt.Errorf("%w: node %s runs on a copy of the data directory of %s", driver.ErrInvalid, node.Name, known.Name)
 	}
 	return nil
@@ -167,13 +179,13 @@ func (n *Node) checkCandidate(ctx context.Context, candidate nodeInfo) error {
 // promote makes a member a voter. This runs on the leader.
 func (n *Node) promote(ctx context.Context, ref string) error {
 	m, err := n.resolve(ref)
-	if err != nil || m.voter {
+	if err != nil || m.Voter {
 		return err
 	}
 	if err := n.checkGrowth(ctx); err != nil {
 		return err
 	}
-	return n.awaitChange("member promoted to voter", m.endpoint, n.raft.AddVoter(m.RaftID(), m.RaftAddr(), 0, 0))
+	return n.awaitChange("member promoted to voter", m.Endpoint, n.raft.AddVoter(m.RaftID(), m.RaftAddr(), 0, 0))
 }
 
 // remove runs on the leader, which leaves its own removal to its successor.
@@ -192,12 +204,12 @@ func (n *Node) remove(ctx context.Context, ref string) error {
 			driver.ErrInvalid, m.Name, reachable, voters, advice)
 	}
 	if m.ID != n.self.ID {
-		if len(remaining) == 1 { // this node must not wait for the removed ones; see awaitPeers
-			if err := n.rememberPeers(); err != nil {
+		if len(remaining) == 1 { // this node must not wait for the removed ones
+			if err := n.advance(formation.Moment.NoteShrink); err != nil {
 				return err
 			}
 		}
-		return n.awaitChange("member removed", m.endpoint, n.raft.RemoveServer(m.RaftID(), 0, 0))
+		return n.awaitChange("member removed", m.Endpoint, n.raft.RemoveServer(m.RaftID(), 0, 0))
 	}
 	if _, err := n.transfer(ctx, ""); err != nil {
 		return err
@@ -207,7 +219,7 @@ func (n *Node) remove(ctx context.Context, ref string) error {
 
 func countVoters(members []probed) (reachable, voters int) {
 	for _, m := range members {
-		if m.voter {
+		if m.Voter {
 			voters++
 			if m.err == nil {
 				reachable++

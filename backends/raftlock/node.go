@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/go-dlm/dlm/backends/raftlock/internal/engine"
+	"github.com/go-dlm/dlm/backends/raftlock/internal/formation"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/link"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/peer"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/storage"
@@ -18,41 +19,58 @@ import (
 
 // Node is one member of a cluster. It is safe for concurrent use.
 type Node struct {
-	cfg       Config
-	self      endpoint
-	libLog    *engine.LibraryLogger
-	store     *storage.Store
-	port      *peer.Port
-	fsm       *fsm
-	memberTTL *storage.MemberTTLRecord
-	origin    Backup // Config.Restore as this node proposes it for a new cluster
-	raft      *engine.Raft
+	// These fields are constant once the node has started.
+	cfg    Config   // validated, and with its defaults
+	self   endpoint // the ID lasts as long as the data directory; the rest is from cfg
+	libLog *engine.LibraryLogger
+	store  *storage.Store // open, and so locked, until done is closed
+	port   *peer.Port     // closed when the node halts, so that a halted node sends nothing
+	raft   *engine.Raft   // shut down after all goroutines that may wait for it
+	fsm    *fsm           // has applied a prefix of the committed log
 
-	ctx      context.Context // ends when the node halts
-	cancel   context.CancelCauseFunc
+	// ctx ends when the node halts, and never resumes. Its cause is errStopped after
+	// Close, and otherwise the fatal error.
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	// done is closed when all goroutines have ended and the store is closed. closeErr
+	// is set before that, and read only afterwards.
 	done     chan struct{}
-	closeErr error // set before done is closed
+	closeErr error
 
-	leaderChange *watched[struct{}]
-	uplink       *watched[*link.Client] // to the leader
-	session      *watched[*link.Server] // not nil while this node leads
-	joinErr      *watched[error]        // why the node is not yet a voter
-	controlTurn  chan struct{}          // serializes membership changes and transfers
-
-	instance  string // tells this run from that of a copy with the same ID
-	startedAt time.Time
-	isCopy    atomic.Bool
-	book      *addressBook
-	refusal   *watched[*refusal] // nil while the node may grant locks
-	claims    claims
-	history   peerHistory
-
-	readLink atomic.Pointer[link.Client] // to the leader
-
-	certificateErr atomic.Pointer[certificateError] // of the latest dial that had one
-
+	// cluster is zero until the node creates or joins one, and then never changes. It
+	// is on disk before it is set here. clusterMu guards it.
 	clusterMu sync.Mutex
 	cluster   storage.Cluster
+	// formation decides whether the node may grant. Only consult and advance use it.
+	formation sharedFormation
+	// refusal is the formation's last verdict, and nil while the node may grant. It
+	// changes in the same step as that verdict, and only when its content does.
+	refusal *watched[*refusal]
+	// joinErr is why the last attempt to become a voter failed, or nil. Only
+	// maintainMembership stores it.
+	joinErr *watched[error]
+	// book has addresses that may be wrong. That is harmless, because each connection
+	// names the ID that it expects.
+	book *addressBook
+	// memberTTL is at least the highest MaxTTL that a member was last seen to have.
+	memberTTL *storage.MemberTTLRecord
+	// controlTurn has an element while a membership change or a transfer of the
+	// leadership runs, so at most one does.
+	controlTurn chan struct{}
+
+	// leaderChange is stored after each change of the known leader.
+	leaderChange *watched[struct{}]
+	// uplink is the last link to a leader, which may be this node. It is nil before
+	// the first, and may be broken. Its predecessor was closed before it was opened.
+	uplink *watched[*link.Client]
+	// readLink is like uplink, but carries only reads. It does not outlast the uplink.
+	readLink atomic.Pointer[link.Client]
+	// session is not nil exactly while this node serves as the leader. Its state then
+	// has all entries of earlier terms.
+	session *watched[*link.Server]
+
+	// certificateErr is that of the latest dial that had one, or nil. It only explains errors.
+	certificateErr atomic.Pointer[certificateError]
 }
 
 // Start opens the data directory and starts a node. It does not wait for a
@@ -83,8 +101,7 @@ func startOn(cfg Config, store *storage.Store, policy engine.Compaction) (*Node,
 		leaderChange: newWatched[struct{}](ctx), joinErr: newWatched[error](ctx),
 		uplink: newWatched[*link.Client](ctx), session: newWatched[*link.Server](ctx),
 		controlTurn: make(chan struct{}, 1),
-		instance:    storage.NewID(), startedAt: time.Now(), book: newAddressBook(), refusal: newWatched[*refusal](ctx),
-		claims: claims{seen: make(map[string]claim)},
+		book:        newAddressBook(), refusal: newWatched[*refusal](ctx),
 	}
 	n.fsm = newFSM(ctx, n.haltOnStorage)
 	n.fsm.holds = newHoldRecorder(&cfg, n.self.ID)
@@ -100,26 +117,45 @@ func startOn(cfg Config, store *storage.Store, policy engine.Compaction) (*Node,
 		Route: n.route, Misdirected: n.noteClaim,
 		Refused: func(err error) { n.libLog.Error("refused a peer connection", "error", err) },
 	})
-	if err := n.raft.Start(); err != nil {
-		n.haltOnStorage(err)
-		return nil, errors.Join(n.Err(), store.Close())
+	if err := n.open(); err != nil {
+		n.halt(err)
+		return nil, errors.Join(err, store.Close())
 	}
 	if err := cfg.checkClusterSize(len(n.members())); err != nil {
 		n.halt(err)
 	}
-	if err := n.prepareRestore(); err != nil {
-		n.halt(err)
-	}
-	if err := n.history.load(store.Log); err != nil {
-		n.haltOnStorage(err)
-	}
-	n.refusal.store(n.initialRefusal())
+	_ = n.advance(func(m formation.Moment) { n.refusal.store(m.Begin()) })
 	go n.run()
 	if err := n.Err(); err != nil {
 		<-n.done
 		return nil, err
 	}
 	return n, nil
+}
+
+// open loads the formation's state, and then starts Raft, which may need it at once.
+func (n *Node) open() error {
+	origin, err := n.proposedOrigin()
+	if err != nil {
+		return err
+	}
+	settings := formation.Settings{
+		Self:     n.self,
+		Instance: storage.NewID(),
+		Peers:    n.cfg.Peers,
+		AwaitAdd: n.cfg.AwaitAdd,
+		Restore:  origin,
+		Limits:   n.cfg.limits(),
+		Timing:   n.cfg.timing(),
+	}
+	if err := n.formation.load(settings, n.store.Log); err != nil {
+		return storageError(n.cfg.Dir, err)
+	}
+	if err := n.raft.Start(); err != nil {
+		n.haltOnStorage(err)
+		return n.Err() // an earlier failure of the log has the better cause
+	}
+	return nil
 }
 
 // run operates the node until it halts, then frees its resources.

@@ -18,7 +18,7 @@ var errCopy = errors.New("the node runs on a copy of a data directory")
 // dial connects to the node with an ID, wherever it is. Without an ID it connects
 // to the node at the address, of whichever cluster.
 func (n *Node) dial(ctx context.Context, to endpoint, service peer.Service) (net.Conn, error) {
-	if n.isCopy.Load() {
+	if n.isCopy() {
 		return nil, errCopy
 	}
 	hello := peer.Hello{Service: service, Addr: n.self.Addr, To: to.ID}
@@ -34,7 +34,7 @@ func (n *Node) dial(ctx context.Context, to endpoint, service peer.Service) (net
 
 // route picks the handler of an incoming connection.
 func (n *Node) route(h peer.Hello) (peer.Handler, error) {
-	if n.isCopy.Load() && h.To != "" {
+	if n.isCopy() && h.To != "" {
 		return nil, errCopy
 	}
 	if err := n.checkCluster(h); err != nil {

@@ -9,78 +9,39 @@ import (
 	"strings"
 	"time"
 
+	"github.com/go-dlm/dlm/backends/raftlock/internal/formation"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/link"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/state"
 	"github.com/go-dlm/dlm/driver"
 )
 
-// refusal is why a node grants nothing until an operator or a peer acts. Releases
-// and reads are always served.
-type refusal struct {
-	kind       error  // ErrSplitCluster or ErrNoLeader
-	cause, fix string // without names or addresses
-	detail     string
-	leases     string // what the node's cluster still has out, if that matters
-	conflict   bool   // other holders may exist, so renewals are refused too
-	whileAlone bool   // it ends when the cluster gets a second voter
-	mayGrow    bool   // the cluster admits new members
-	excluded   bool   // the node can never have a leader again
-}
+// refusal is why a node grants nothing. A nil *refusal means that it may grant.
+type refusal = formation.Refusal
 
-// errChecking is the refusal of a node that has just started. Calls wait for its end.
-var errChecking = &refusal{
-	kind: ErrSplitCluster, cause: "it has just started, and is checking for other clusters", fix: "Try again.", whileAlone: true,
-}
-
-func (r *refusal) Error() string { return "raftlock: " + r.sentences(r.detail, r.fix, r.leases) }
-
-// Public returns the cause and the fix, for callers without credentials.
-func (r *refusal) Public() string { return r.sentences(r.fix) }
-
-func (r *refusal) sentences(rest ...string) string {
-	rest = slices.DeleteFunc(rest, func(s string) bool { return s == "" })
-	return "the node grants no locks: " + r.cause + ". " + strings.Join(rest, " ")
-}
-
-func (r *refusal) Unwrap() error { return r.kind }
-
-func (r *refusal) finding(node string) driver.Finding {
-	return driver.Finding{
-		Check: "membership", Server: node, Severity: driver.SeverityCritical, Detail: r.sentences(r.detail, r.leases), Fix: r.fix,
-	}
-}
-
-// setRefusal publishes and logs a verdict. Only watchPeers calls it.
-func (n *Node) setRefusal(r *refusal) {
-	old, _ := n.refusal.load()
-	if old == r || old != nil && r != nil && *old == *r {
-		return
-	}
-	n.refusal.store(r)
-	countsDown := old != nil && r != nil && strings.HasPrefix(old.leases, hasLeases) && strings.HasPrefix(r.leases, hasLeases)
-	switch {
-	case r == nil && old != errChecking:
-		n.cfg.Logger.Info("granting locks again")
-	case r == nil:
-	case old == nil || old.cause != r.cause || old.detail != r.detail || old.leases != r.leases && !countsDown:
-		n.cfg.Logger.Error("refusing to grant locks", "reason", r)
-	}
+// isCopy reports whether the node has disconnected for good, because it runs on a copy
+// of another member's data directory.
+func (n *Node) isCopy() bool {
+	r, _ := n.refusal.load()
+	return r.HasCause(formation.Copy)
 }
 
 // currentRefusal returns nil if the node may grant locks.
 func (n *Node) currentRefusal() *refusal {
-	if r, _ := n.refusal.load(); r != nil && (!r.whileAlone || len(n.votersExcept(n.self.ID)) == 0) {
+	r, _ := n.refusal.load()
+	outgrown := r.WhileAlone() && len(n.votersExcept(n.self.ID)) > 0
+	if r != nil && !outgrown {
 		return r
 	}
 	joinErr, _ := n.joinErr.load()
-	r, _ := errors.AsType[*refusal](joinErr)
+	r, _ = errors.AsType[*refusal](joinErr)
 	return r
 }
 
 // awaitVerdict is currentRefusal, but first waits for the check of a starting node.
 func (n *Node) awaitVerdict(ctx context.Context) *refusal {
-	if n.currentRefusal() == errChecking {
-		n.refusal.await(ctx, time.Now().Add(n.cfg.electionWait()), func(r *refusal) bool { return r != errChecking })
+	if n.currentRefusal().HasCause(formation.Starting) {
+		checked := func(r *refusal) bool { return !r.HasCause(formation.Starting) }
+		n.refusal.await(ctx, time.Now().Add(n.cfg.electionWait()), checked)
 	}
 	return n.currentRefusal()
 }
@@ -106,7 +67,8 @@ func (n *Node) permit(ctx context.Context, ops []state.Op) error {
 		return nil
 	}
 	r := n.awaitVerdict(ctx)
-	if r == nil || !grants && !r.conflict && r != errChecking || n.ctx.Err() != nil {
+	mayRenew := !r.Conflict() && !r.HasCause(formation.Starting)
+	if r == nil || !grants && mayRenew || n.ctx.Err() != nil {
 		return nil
 	}
 	if ctx.Err() != nil {
@@ -124,4 +86,27 @@ func (n *Node) problem() string {
 		return "the node is waiting to join the cluster: " + err.Error()
 	}
 	return ""
+}
+
+func (n *Node) logVerdict(old, verdict *refusal) {
+	switch {
+	case verdict != nil && !verdict.Repeats(old):
+		n.cfg.Logger.Error("refusing to grant locks", "reason", verdict)
+	case verdict == nil && old != nil && !old.HasCause(formation.Starting):
+		n.cfg.Logger.Info("granting locks again")
+	}
+}
+
+// logPeers logs what the verdict leaves out. The library's logger drops repetitions.
+func (n *Node) logPeers(verdict *refusal, responses, foreign []formation.Response) {
+	for _, p := range foreign {
+		if !verdict.Conflict() {
+			n.libLog.Error("a listed peer belongs to another cluster; correct the peer list", "peer", p.Addr, "cluster", p.ClusterID)
+		}
+	}
+	for _, p := range responses {
+		if verdict.HasCause(formation.SilentPeer) && p.Err != nil && slices.Contains(n.cfg.Peers, p.Addr) {
+			n.libLog.Error("cannot reach a listed peer", "peer", p.Addr, "error", p.Err)
+		}
+	}
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/go-dlm/dlm/backends/raftlock/internal/formation"
 	"github.com/go-dlm/dlm/driver"
 )
 
@@ -66,10 +67,5 @@ func explainNameTaken(err error) error {
 	if !errors.Is(err, errNameTaken) {
 		return err
 	}
-	return &refusal{
-		kind: ErrNoLeader, cause: "it cannot join, because a running member has its name, or several members do",
-		detail: "The leader reports: " + err.Error() + ".",
-		fix: "To replace a member, stop it. If several have the name, remove the old one by its ID and choose another name. " +
-			"To add a node, give it a name of its own.",
-	}
+	return &refusal{Cause: formation.NameTaken, Detail: "The leader reports: " + err.Error() + "."}
 }

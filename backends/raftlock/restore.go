@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/go-dlm/dlm/backends/raftlock/internal/formation"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/state"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/storage"
 	"github.com/go-dlm/dlm/driver"
@@ -64,18 +65,18 @@ func (b Backup) resolve(maxTTL time.Duration) Backup {
 	return b
 }
 
-// prepareRestore sets what the node proposes if its cluster is still to be created.
-func (n *Node) prepareRestore() error {
+// proposedOrigin returns Config.Restore as the node proposes it for a new cluster.
+func (n *Node) proposedOrigin() (formation.Origin, error) {
 	b := *n.cfg.Restore
 	if n.cluster.ID != "" {
-		return b.checkApplied(n.cluster)
+		return formation.Origin{}, b.checkApplied(n.cluster)
 	}
 	if problem := b.clockProblem(); problem != "" {
-		return &ConfigError{Field: "Restore", Problem: problem}
+		return formation.Origin{}, &ConfigError{Field: "Restore", Problem: problem}
 	}
-	n.origin = b.resolve(n.cfg.explicitMaxTTL)
 	n.warnOfRaisedTTL(b)
-	return nil
+	b = b.resolve(n.cfg.explicitMaxTTL)
+	return formation.Origin{TokenFloor: b.TokenFloor, GrantDelay: b.GrantDelay}, nil
 }
 
 // checkApplied refuses an existing cluster that was not created from the backup.

@@ -251,7 +251,7 @@ func TestRefusingNodeAndItsLeases(t *testing.T) {
 		wantError(t, extend(b, leases[0]), ErrSplitCluster, "has leases for another 59m5")
 		must(t, b.Release(t.Context(), leases[0]))
 		time.Sleep(time.Second)
-		c.wantRefusal(t, 0, noLeases)
+		c.wantRefusal(t, 0, "This node has no leases.")
 	})
 }
 

@@ -59,7 +59,7 @@ type Member struct {
 }
 
 func (p probed) describe() Member {
-	m := Member{ID: p.ID, Name: p.Name, Addr: p.Addr, Voter: p.voter, Reachable: p.err == nil, Applied: p.info.Applied}
+	m := Member{ID: p.ID, Name: p.Name, Addr: p.Addr, Voter: p.Voter, Reachable: p.err == nil, Applied: p.info.Applied}
 	if p.err != nil {
 		m.Error = p.err.Error()
 	}
@@ -110,7 +110,7 @@ func (n *Node) Ready(ctx context.Context) error {
 	if err := n.catchUp(ctx); err != nil {
 		return n.unready(err)
 	}
-	if self, _ := n.member(n.self.ID); !self.voter {
+	if self, _ := n.member(n.self.ID); !self.Voter {
 		return n.unready(fmt.Errorf("raftlock: node %s is not a voting member", n.self.Name))
 	}
 	return nil

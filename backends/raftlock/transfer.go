@@ -36,7 +36,7 @@ func (n *Node) transfer(ctx context.Context, ref string) (nodeInfo, error) {
 		if err != nil || m.ID == n.self.ID {
 			return n.info(), err
 		}
-		if !m.voter {
+		if !m.Voter {
 			return nodeInfo{}, fmt.Errorf("%w: member %s does not vote yet", driver.ErrInvalid, m.Name)
 		}
 		candidates = []member{m}
@@ -49,7 +49,7 @@ func (n *Node) transfer(ctx context.Context, ref string) (nodeInfo, error) {
 	best := bestSuccessor(n.probeAll(ctx, candidates))
 	err := best.err
 	if err == nil {
-		err = n.handOver(ctx, best.endpoint)
+		err = n.handOver(ctx, best.Endpoint)
 	}
 	if err != nil {
 		return nodeInfo{}, fmt.Errorf("raftlock: cannot transfer leadership to %s: %w", best.Name, err)

@@ -29,7 +29,7 @@ func (n *Node) unreadyCause() string {
 		return "the node is not a member: it was removed, or is still joining"
 	case !hasLeader:
 		return "the node has no leader: it cannot reach a majority of the cluster, or an election is in progress"
-	case !self.voter:
+	case !self.Voter:
 		return "the node is joining the cluster, and does not vote yet"
 	}
 	return "the node has not caught up with the leader, or the leader does not respond"
