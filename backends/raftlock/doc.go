@@ -15,7 +15,8 @@
 // # Fencing token
 //
 // One replicated counter serves all keys. It starts at the Unix time in
-// microseconds when the cluster is created or restored.
+// microseconds when the cluster is created or restored, and rises to that time
+// when the cluster starts again after all its nodes have stopped.
 //
 // # Errors
 //

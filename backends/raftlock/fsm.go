@@ -100,6 +100,12 @@ func (f *fsm) stats() state.Stats {
 	return f.machine.Stats()
 }
 
+func (f *fsm) lastToken() int64 {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.machine.LastToken()
+}
+
 // needsTick reports whether an empty entry would have a use.
 func (f *fsm) needsTick(clock state.Clock) bool {
 	f.mu.RLock()

@@ -76,7 +76,7 @@ func (p *proposer) takeOver() error {
 	p.clock = n.fsm.newClock(term)
 	cluster := n.currentCluster()
 	origin := Backup{TokenFloor: cluster.TokenFloor, GrantDelay: cluster.GrantDelay}
-	_, err := p.commit([]state.Op{origin.op(state.Initialize)})
+	_, err := p.commit(append([]state.Op{origin.op(state.Initialize)}, n.startingSteps()...))
 	return err
 }
 

@@ -65,7 +65,7 @@ func restartFromDisk(t *testing.T) {
 
 	n = startOnDisk(t, cfg)
 	b = backendOn(t, n)
-	if next := grant(t, b, "next", "a"); next.Token != inLog.Token+1 {
+	if next := grant(t, b, "next", "a"); next.Token <= inLog.Token {
 		t.Errorf("token %d follows %d", next.Token, inLog.Token)
 	}
 	for _, lease := range []driver.Lease{inSnapshot, inLog} {

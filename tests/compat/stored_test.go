@@ -61,8 +61,10 @@ func passData(t *testing.T, writer, reader string) {
 
 	first.start(reader, patientWaiters).WaitReady()
 	expectLocks(first, want)
-	if token := nextToken(first); token != last+1 {
-		t.Fatalf("got token %d, want %d", token, last+1)
+	// The releases continue with the next token. This version raises the counter at its start.
+	restarted := nextToken(first)
+	if restarted <= last || reader != newBinary && restarted != last+1 {
+		t.Fatalf("got token %d after %d", restarted, last)
 	}
 
 	first.Terminate()
@@ -72,8 +74,8 @@ func passData(t *testing.T, writer, reader string) {
 		t.Fatal("the new member did not catch up by a snapshot")
 	}
 	expectLocks(second, want)
-	if token := nextToken(second); token <= last+1 {
-		t.Fatalf("got token %d after %d", token, last+1)
+	if token := nextToken(second); token <= restarted {
+		t.Fatalf("got token %d after %d", token, restarted)
 	}
 	inSnapshot.expectHandOver(second)
 	inLog.expectHandOver(second)

@@ -38,5 +38,8 @@ func (m *Machine) Stats() Stats {
 	return Stats{Index: m.index, Locks: size.Grants, Waiters: size.Tickets, Paused: max(m.pausedUntil-m.now, 0)}
 }
 
+// LastToken returns the token counter. Every later token is above it.
+func (m *Machine) LastToken() int64 { return m.table.LastToken }
+
 // NeedsTicks reports whether anything waits for log time to pass.
 func (s Stats) NeedsTicks() bool { return s.Locks+s.Waiters > 0 || s.Paused > 0 }
