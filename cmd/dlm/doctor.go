@@ -12,6 +12,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/clockskew"
 	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/internal/sqlitefile"
 )
 
 // findingJSON is a finding for programs.
@@ -84,6 +85,11 @@ func (a *app) checkStore(ctx context.Context, store *dlmurl.Store, m *dlm.Manage
 		}
 	}()
 	findings, err := m.Check(checkCtx)
+	if store.Name == "sqlite" && errors.Is(err, errors.ErrUnsupported) {
+		if disk := sqlitefile.CheckSpace(store.File); disk != nil {
+			findings, err = disk, nil
+		}
+	}
 	timeout, timedOut := errors.AsType[noResponseError](context.Cause(checkCtx))
 	switch {
 	case errors.Is(err, errors.ErrUnsupported):

@@ -29,6 +29,8 @@ func (a *app) checkJournal(ctx context.Context, store *dlmurl.Store) []dlm.Findi
 			f.Detail = j.String() + "; " + describeLatest(page)
 		case errors.Is(err, errJournalOff):
 			f.Detail = j.source + " is off"
+		case j.doesNotFit(err):
+			f.Detail = "the store's file system is too small for one; to record holds, set DLM_JOURNAL or --journal"
 		case errors.Is(err, history.ErrNoJournal):
 			f.Severity, f.Detail = dlm.SeverityUnknown, j.String()+" does not exist yet; the first hold creates it, unless create_schema is false"
 		default:
@@ -45,7 +47,8 @@ func (a *app) checkJournal(ctx context.Context, store *dlmurl.Store) []dlm.Findi
 	return []dlm.Finding{f}
 }
 
-// checkWritable opens the journal as a recorder does. It creates a missing file, but no tables.
+// checkWritable writes a heartbeat as a recorder does, because a journal also opens on a disk
+// that is too full, and for a role that may only read. It creates a missing file, but no tables.
 func (j *journal) checkWritable(ctx context.Context) error {
 	loc, err := j.locate()
 	if err == nil && loc.File == "" {
@@ -58,7 +61,8 @@ func (j *journal) checkWritable(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return writer.Close()
+	err = writer.Write(ctx, &history.Batch{Writer: history.Writer{Name: "doctor"}, Heartbeat: time.Now()})
+	return errors.Join(err, writer.Close())
 }
 
 func describeLatest(page history.Page) string {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/history"
+	"github.com/go-dlm/dlm/internal/sqlitefile"
 )
 
 const (
@@ -66,6 +67,12 @@ func (a *app) journalIsOff() bool {
 }
 
 func isOff(text string) bool { return strings.EqualFold(strings.Trim(text, " \t\r\n\"'"), "off") }
+
+// doesNotFit reports whether err says that the default journal has no room on the store's
+// file system at all. That is no fault: nobody asked for this journal, and nobody can make room.
+func (j *journal) doesNotFit(err error) bool {
+	return j.lockFile != "" && errors.Is(err, sqlitefile.ErrSmallDisk)
+}
 
 // String names the journal without secrets.
 func (j *journal) String() string {

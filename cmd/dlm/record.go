@@ -51,11 +51,13 @@ func (r *recording) observer() dlm.Observer {
 
 // warn reports the first failure. The journal's name replaces the recorder's prefix.
 func (r *recording) warn(err error) {
-	if cause := errors.Unwrap(err); cause != nil && !errors.Is(cause, errJournalOff) {
-		r.warned.Do(func() {
-			r.say("warning: cannot record the history (%v): %s; locks are not affected", r.journal, plainError(cause))
-		})
+	cause := errors.Unwrap(err)
+	if cause == nil || errors.Is(cause, errJournalOff) || r.journal.doesNotFit(cause) {
+		return
 	}
+	r.warned.Do(func() {
+		r.say("warning: cannot record the history (%v): %s; locks are not affected", r.journal, plainError(cause))
+	})
 }
 
 // close writes what is left, within the timeout. Close the manager first.

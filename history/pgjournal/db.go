@@ -38,7 +38,7 @@ func (d *database) Query(ctx context.Context, s sqljournal.Statement, row func(s
 
 // Exec sends the whole transaction at once, so that a slow client holds no row locks. After
 // an error, the pool discards the connection.
-func (d *database) Exec(ctx context.Context, statements []sqljournal.Statement, _ bool) error {
+func (d *database) Exec(ctx context.Context, statements []sqljournal.Statement, _ sqljournal.Growth) error {
 	if d.readOnly {
 		return errors.New("the journal was opened for reading")
 	}

@@ -81,8 +81,8 @@ func (d *database) Query(ctx context.Context, s sqljournal.Statement, row func(s
 	})
 }
 
-func (d *database) Exec(ctx context.Context, statements []sqljournal.Statement, adds bool) error {
-	if err := d.checkWrite(ctx, adds); err != nil {
+func (d *database) Exec(ctx context.Context, statements []sqljournal.Statement, growth sqljournal.Growth) error {
+	if err := d.checkWrite(ctx, growth); err != nil {
 		return err
 	}
 	err := d.transact(ctx, func(tx *sql.Tx) error { return execAll(tx, statements) })

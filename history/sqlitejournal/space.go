@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/go-dlm/dlm/history/internal/sqljournal"
+	"github.com/go-dlm/dlm/internal/sqlitefile"
 )
 
 const (
@@ -18,45 +19,70 @@ const (
 	batchSpace = 256 << 10
 	// leastCapacity keeps a small journal from being deleted for a disk that others have filled.
 	leastCapacity = 4 << 20
+	// smallDisk is the size of a disk below which the default reserve leaves too little for
+	// the smallest journal and its write-ahead log.
+	smallDisk = leastFree + 2*leastCapacity
+	// noteSpace is the free space down to which a refused write is noted as a gap.
+	noteSpace = 1 << 20
 	// maxLog is the size of the write-ahead log at which writing stops. Only a reader that
 	// never finishes lets it grow that far.
 	maxLog = 64 << 20
 )
 
-// checkWrite keeps the journal from filling a disk that locks may need. Once the reserve is
-// reached, it only deletes records and reuses their space. At half the reserve it stops.
-func (d *database) checkWrite(ctx context.Context, adds bool) error {
+// checkWrite fails unless the transaction may run.
+func (d *database) checkWrite(ctx context.Context, growth sqljournal.Growth) error {
 	if now, err := os.Stat(d.path); err != nil || !os.SameFile(d.file, now) {
 		return errors.New("the file was removed or replaced")
 	}
-	free, reserve, err := d.freeSpace()
-	if err != nil {
+	if err := d.checkSpace(ctx, growth); err != nil {
 		return err
-	}
-	full := free < reserve/2
-	if !full && adds && free < reserve {
-		_, unused, err := d.pages(ctx)
-		if err != nil {
-			return err
-		}
-		full = unused < batchSpace
-	}
-	if full {
-		return fmt.Errorf("%w: %d MB are free, and the journal leaves %d MB (parameter min_free)", sqljournal.ErrNoSpace, free>>20, reserve>>20)
 	}
 	return d.checkLog(ctx)
 }
 
-// freeSpace returns the free bytes of the disk, and how many of them are for others.
-func (d *database) freeSpace() (free, reserve int64, err error) {
-	free, total, err := diskSpace(filepath.Dir(d.path))
+// checkSpace keeps the journal from filling a disk that locks may need. Once the reserve is
+// reached, it only deletes records and reuses their space. At half the reserve it stops,
+// except to note the gap.
+func (d *database) checkSpace(ctx context.Context, growth sqljournal.Growth) error {
+	space, err := d.measureDisk()
+	if err != nil {
+		return err
+	}
+	needed := space.reserve / 2
+	switch {
+	case growth == sqljournal.Notes:
+		needed = min(needed, noteSpace)
+	case growth == sqljournal.Adds && space.free < space.reserve:
+		_, unused, err := d.pages(ctx)
+		if err != nil {
+			return err
+		}
+		if unused < batchSpace {
+			needed = space.reserve
+		}
+	}
+	if space.free >= needed {
+		return nil
+	}
+	err = fmt.Errorf("%w: %d MB are free, and the journal leaves %d MB (parameter min_free)", sqljournal.ErrNoSpace, space.free>>20, space.reserve>>20)
+	if d.minFree == 0 && space.total < smallDisk {
+		return fmt.Errorf("%w (%d MB); %w", sqlitefile.ErrSmallDisk, space.total>>20, err)
+	}
+	return err
+}
+
+// diskSpace is in bytes. The reserve is the free space that the journal leaves to others.
+type diskSpace struct{ free, total, reserve int64 }
+
+func (d *database) measureDisk() (diskSpace, error) {
+	free, total, err := sqlitefile.DiskSpace(filepath.Dir(d.path))
 	switch {
 	case total == 0: // some file systems report no size
-		return math.MaxInt64 / 2, 0, err
+		return diskSpace{free: math.MaxInt64 / 2}, err
 	case d.minFree > 0:
-		return free, d.minFree, err
+		return diskSpace{free, total, d.minFree}, err
 	}
-	return free, min(max(total/10, leastFree), mostFree), err
+	return diskSpace{free, total, min(max(total/10, leastFree), mostFree)}, err
 }
 
 // pages returns the bytes of the database, and how many of them are unused.
@@ -74,8 +100,8 @@ func (d *database) Size(ctx context.Context, _ int64) (int64, error) {
 // Capacity is never below the file's size, because deleting would not shrink it.
 func (d *database) Capacity(ctx context.Context) (int64, error) {
 	total, _, err := d.pages(ctx)
-	free, reserve, spaceErr := d.freeSpace()
-	return max(total+max(free-reserve, 0), leastCapacity), errors.Join(err, spaceErr)
+	space, spaceErr := d.measureDisk()
+	return max(total+max(space.free-space.reserve, 0), leastCapacity), errors.Join(err, spaceErr)
 }
 
 func (d *database) checkLog(ctx context.Context) error {

@@ -36,7 +36,7 @@ func (d *database) setUp(ctx context.Context, j *sqljournal.Journal) error {
 	if err := d.check(ctx, j); !errors.Is(err, history.ErrNoJournal) {
 		return err
 	}
-	if err := d.checkWrite(ctx, true); err != nil {
+	if err := d.checkWrite(ctx, sqljournal.Adds); err != nil {
 		return err
 	}
 	var mode string

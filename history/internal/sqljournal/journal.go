@@ -25,6 +25,18 @@ type Statement struct {
 	Args []any
 }
 
+// Growth says how much space a transaction needs.
+type Growth int
+
+const (
+	// Adds is for a transaction that adds holds.
+	Adds Growth = iota
+	// Reuses is for one that changes or deletes them. It needs space only for its log.
+	Reuses
+	// Notes is for the single row that says that holds were refused.
+	Notes
+)
+
 // Scan copies the columns of a row.
 type Scan = func(dest ...any) error
 
@@ -32,8 +44,8 @@ type Scan = func(dest ...any) error
 type DB interface {
 	// Query calls row for each row of the result.
 	Query(ctx context.Context, s Statement, row func(Scan) error) error
-	// Exec runs the statements in one transaction. If they add records, it can fail with ErrNoSpace.
-	Exec(ctx context.Context, statements []Statement, adds bool) error
+	// Exec runs the statements in one transaction. It can fail with ErrNoSpace.
+	Exec(ctx context.Context, statements []Statement, growth Growth) error
 	// Capacity returns the size that the disk allows, or math.MaxInt64.
 	Capacity(ctx context.Context) (int64, error)
 	// Now returns the clock that all writers and readers share.

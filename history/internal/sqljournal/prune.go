@@ -90,7 +90,7 @@ func (j *Journal) Prune(ctx context.Context) (more bool, err error) {
 			j.sql(fmt.Sprintf(`DELETE FROM {writers} WHERE (beat < $1 AND writer < {durable} OR beat < $2)
 				AND writer NOT IN (SELECT writer FROM {holds} WHERE span = %d)`, spanOpen), now-time.Hour.Microseconds(), horizon))
 	}
-	if err := j.db.Exec(ctx, list, false); err != nil {
+	if err := j.db.Exec(ctx, list, Reuses); err != nil {
 		return false, err
 	}
 	j.meta = m
@@ -137,7 +137,7 @@ func (j *Journal) settle(ctx context.Context, now, detached, silent int64) (int,
 	if err != nil || len(holds) == 0 {
 		return 0, err
 	}
-	return len(holds), j.db.Exec(ctx, j.endOpen(holds), false)
+	return len(holds), j.db.Exec(ctx, j.endOpen(holds), Reuses)
 }
 
 // deletions returns the statements that delete the oldest holds, if they ended before the

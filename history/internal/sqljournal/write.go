@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/go-dlm/dlm/history"
 )
@@ -46,7 +47,8 @@ func (j *Journal) Resume(ctx context.Context, name string) (history.Progress, er
 
 // Write implements history.Journal.
 func (j *Journal) Write(ctx context.Context, b *history.Batch) (err error) {
-	if j.meta, err = j.readMeta(ctx); err != nil {
+	j.meta, err = j.readMeta(ctx)
+	if err != nil {
 		return err
 	}
 	if j.number != 0 && j.number != j.meta.number {
@@ -83,10 +85,25 @@ func (j *Journal) Write(ctx context.Context, b *history.Batch) (err error) {
 			ON CONFLICT (writer, number) DO UPDATE SET started = excluded.started, ended = excluded.ended, holds = excluded.holds`,
 			writer, number, text(string(g.Kind)), micros(g.From), micros(g.To), g.Holds))
 	}
-	if err = j.db.Exec(ctx, list, true); errors.Is(err, ErrNoSpace) {
-		_, _ = j.Prune(ctx) // for the next attempt; err says more than its failure
+	err = j.db.Exec(ctx, list, Adds)
+	if errors.Is(err, ErrNoSpace) { // err says more than a failure of these
+		_ = j.noteRefusal(ctx, b, now)
+		_, _ = j.Prune(ctx) // for the next attempt
 	}
 	return err
+}
+
+// noteRefusal stores a gap for holds that did not fit, because their writer may exit before
+// there is room. All writers share one row for each hour, which bounds the space that it takes.
+func (j *Journal) noteRefusal(ctx context.Context, b *history.Batch, now time.Time) error {
+	if len(b.Holds) == 0 {
+		return nil
+	}
+	note := j.sql(`INSERT INTO {gaps} AS g VALUES ($1, $2, $3, $4, $5, 0)
+		ON CONFLICT (writer, number) DO UPDATE SET started = {min}(g.started, excluded.started), ended = {max}(g.ended, excluded.ended)`,
+		writerID(history.Writer{Name: "refused"}), now.Truncate(time.Hour).Unix(), text(string(history.GapDropped)),
+		micros(cmp.Or(b.Since, now)), micros(now))
+	return j.db.Exec(ctx, []Statement{note}, Notes)
 }
 
 func compareIDs(a, b history.Hold) int {
@@ -128,7 +145,7 @@ func (j *Journal) Abandon(ctx context.Context, w history.Writer, a *history.Aban
 		return err
 	}
 	for chunk := range slices.Chunk(holds, pruneStep) {
-		if err := j.db.Exec(ctx, j.endOpen(chunk), false); err != nil {
+		if err := j.db.Exec(ctx, j.endOpen(chunk), Reuses); err != nil {
 			return err
 		}
 	}
