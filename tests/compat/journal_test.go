@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"path/filepath"
 	"reflect"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/go-dlm/dlm/tests/servers"
@@ -65,4 +67,33 @@ func shareJournal(t *testing.T, versions [2]string, use func(binary string) comm
 		}
 		earlier = page.Holds
 	}
+}
+
+// The daemon's first release cannot report that it leaves a lease to run out.
+func TestMinHoldOfAnOldClientIsNoLoss(t *testing.T) {
+	first := slices.DeleteFunc(slices.Clone(oldBinaries), func(path string) bool { return filepath.Base(path) != firstDaemonRelease })
+	forEachRelease(t, first, func(t *testing.T, old string) {
+		for name, start := range map[string]func(*testing.T) *node{
+			"raft": func(t *testing.T) *node { return newNodes(t, 1)[0].start(newBinary) },
+			"sqlite": func(t *testing.T) *node {
+				return &node{DLM: servers.StartDLMOver(t, "sqlite://"+filepath.Join(t.TempDir(), "locks.db")), t: t}
+			},
+		} {
+			t.Run(name, func(t *testing.T) {
+				t.Parallel()
+				n := start(t)
+				n.WaitReady()
+				for _, ttl := range []string{"5s", "30s"} { // below and above the rest of the hold
+					n.client(old).run(t, 0, "", "run", "--min-hold=8s", "--ttl="+ttl, "k"+ttl, "--", "true")
+				}
+				reader := n.client(newBinary)
+				servers.Until(t, "the holds end", func() bool { return !strings.Contains(reader.output(t, "history", "--json"), `"outcome":"held"`) })
+				reader.run(t, 0, `"holds":[]`, "history", "--json", "--lost")
+				reader.run(t, 0, "k5s", "history")
+				if log := n.Log(); strings.Contains(log, "ended without a release") { // as for DLMHoldsExpired
+					t.Errorf("the daemon counts a loss:\n%s", log)
+				}
+			})
+		}
+	})
 }

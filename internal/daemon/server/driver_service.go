@@ -55,7 +55,12 @@ func (s driverService) Batch(ctx context.Context, req *dlmv1.BatchRequest) (*dlm
 	ctx, cancel := context.WithTimeout(rollback.Forbid(ctx), clock.timeout(req, maxBatchTime))
 	defer cancel()
 
-	res := &dlmv1.BatchResponse{Results: s.runSteps(ctx, req), Now: clock.now()}
+	minHolds := s.findMinHolds(ctx, req.Steps)
+	results := s.runSteps(ctx, req)
+	for _, i := range minHolds {
+		s.reportMinHold(ctx, results[i])
+	}
+	res := &dlmv1.BatchResponse{Results: results, Now: clock.now()}
 	if s.cfg.Cluster != nil {
 		res.ClusterId, _, _ = s.cfg.Cluster.Role()
 	}

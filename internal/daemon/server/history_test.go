@@ -100,11 +100,25 @@ func TestStuckQueriesAreBoundedAndCostNoLock(t *testing.T) {
 }
 
 // lastRecord is a tracker.Sink.
-type lastRecord struct{ atomic.Pointer[history.Hold] }
+type lastRecord struct {
+	atomic.Pointer[history.Hold]
+	plannedKeys sync.Map
+}
 
 func (r *lastRecord) Start(h history.Hold) { r.Store(&h) }
 func (r *lastRecord) End(h history.Hold)   { r.Store(&h) }
-func (r *lastRecord) Amend(h history.Hold) { r.Store(&h) }
+
+func (r *lastRecord) Amend(h history.Hold) {
+	r.Store(&h)
+	if h.Planned {
+		r.plannedKeys.Store(h.Key, true)
+	}
+}
+
+func (r *lastRecord) planned(key string) bool {
+	_, ok := r.plannedKeys.Load(key)
+	return ok
+}
 
 func startTracked(t *testing.T, clients ...string) (*fixture, *lastRecord) {
 	f, last, file := &fixture{t: t}, new(lastRecord), ""

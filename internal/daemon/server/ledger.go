@@ -26,6 +26,7 @@ type claim struct {
 	manager  string // the subscription for its events
 	waiting  bool
 	starting bool // its first request is in progress
+	computed bool // it has had a TTL that isComputed
 	expires  time.Time
 	pending  int    // requests in progress; the claim is in the heap if there are none
 	settled  uint64 // the ledger's sequence number when the last request ended
@@ -142,6 +143,18 @@ func (l *ledger) managerOf(id claimID) string {
 	return ""
 }
 
+// configuredRest returns what is left of a claim. It is 0 if the claim is unknown, or has
+// had a computed TTL: a holder that computes all its TTLs may also repeat a renewal.
+func (l *ledger) configuredRest(id claimID) time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	c := l.claims[id]
+	if c == nil || c.computed {
+		return 0
+	}
+	return time.Until(c.expires)
+}
+
 func (l *ledger) totals() usage {
 	l.lockExpired()
 	defer l.mu.Unlock()
@@ -185,6 +198,7 @@ func (l *ledger) unpin(c *claim, granted bool, lifetime time.Duration) {
 	if expires := time.Now().Add(lifetime); expires.After(c.expires) {
 		c.expires = expires
 	}
+	c.computed = c.computed || isComputed(lifetime)
 	c.settled = l.sequence.Add(1)
 	if c.pending--; c.pending == 0 {
 		l.setWaiting(c, c.waiting && !granted)
