@@ -78,13 +78,22 @@ func parseHistoryQuery(params url.Values, client *access.Client) (q history.Quer
 		return q, err
 	}
 	if !q.Until.IsZero() {
-		// Pages show whole seconds, so the period includes all of its last one.
-		q.Until = q.Until.Truncate(time.Second).Add(time.Second - 1)
+		q.Until = endOfUnit(q.Until)
 		if q.Until.Before(q.Since) {
 			return q, apiconv.Invalidf("the period ends before it starts")
 		}
 	}
 	return q, cmp.Or(checkSearch(params), apiconv.CheckText("after", q.After, maxCursorLen))
+}
+
+// endOfUnit returns the last instant of the minute or second that t names, as dlm history
+// understands a time. A browser does not tell 14:29 from 14:29:00, so both are the minute.
+func endOfUnit(t time.Time) time.Time {
+	unit := time.Second
+	if t.Equal(t.Truncate(time.Minute)) {
+		unit = time.Minute
+	}
+	return t.Truncate(unit).Add(unit - 1)
 }
 
 func checkSearch(params url.Values) error {

@@ -59,9 +59,22 @@ func TestHistoryQuery(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.request("history?key=k&search=Web&lost=1&after=next&since=2026-01-31T04:12:00%2B01:00&until=2026-01-31T03:12:00Z")
 		at := time.Date(2026, 1, 31, 3, 12, 0, 0, time.UTC)
-		expected := history.Query{Key: "k", Search: "Web", Lost: true, After: "next", Since: at, Until: at.Add(time.Second - 1), Limit: pageSize}
+		expected := history.Query{Key: "k", Search: "Web", Lost: true, After: "next", Since: at, Until: at.Add(time.Minute - 1), Limit: pageSize}
 		want(f, fmt.Sprint(f.journal.asked()), fmt.Sprint([]history.Query{expected}))
 	})
+}
+
+func TestPeriodIncludesItsLastUnit(t *testing.T) {
+	for until, end := range map[string]string{
+		"14:29:00Z": "14:29:59.999", "19:59:00%2B05:30": "14:29:59.999", "14:29:30Z": "14:29:30.999", "14:29:00.5Z": "14:29:00.999",
+	} {
+		for _, path := range []string{"history", "charts"} {
+			run(t, func(f *fixture) {
+				f.request(path + "?until=2026-01-31T" + until)
+				want(f, f.journal.asked()[0].Until.Format("15:04:05.000"), end)
+			})
+		}
+	}
 }
 
 func TestHistoryScope(t *testing.T) {

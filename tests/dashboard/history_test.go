@@ -40,7 +40,10 @@ func (b browser) setZone(name string) {
 var kolkata = time.FixedZone("UTC+5:30", 5*3600+30*60)
 
 func keyTimeline(b browser) {
-	s := b.serveSample(newSampleSite())
+	site := newSampleSite()
+	halfPast := site.now.Sub(site.ago(600).Truncate(time.Minute).Add(30 * time.Second)).Minutes()
+	site.addHold("report/brief", "cron-2:77", halfPast, halfPast-0.1, history.Hold{Outcome: history.Released})
+	s := b.serveSample(site)
 	b.open(s.url)
 	b.await("#loss-count", "3")
 	b.awaitRow("#losses-table", "backup/postgres", "db-1:2290", "lost", "session ended")
@@ -63,7 +66,7 @@ func keyTimeline(b browser) {
 	for minutes, answer := range map[float64]string{
 		20: "the key was held by billing-1:3870", 35: "no hold is recorded", 60: "the holder is unknown. Gap from", 3000: "the holder is unknown. Gap before",
 	} {
-		at := s.ago(minutes).In(kolkata)
+		at := s.ago(minutes).Truncate(time.Minute).Add(30 * time.Second).In(kolkata)
 		b.enterTime("at", at)
 		b.click("#jump button")
 		b.await("#answer", at.Format("At 2006-01-02 15:04:05 MST ")+answer)
@@ -72,6 +75,15 @@ func keyTimeline(b browser) {
 			b.checkLayout("jump")
 		}
 	}
+
+	// A time without seconds is the whole minute, and so finds a hold that began in it.
+	minute := s.ago(600).Truncate(time.Minute).In(kolkata)
+	b.open(s.url + "#key?key=report/brief")
+	b.awaitRows("#timeline-table", 1)
+	b.enterTime("at", minute)
+	b.click("#jump button")
+	b.await("#answer", minute.Format("In the minute from 2006-01-02 15:04:05 MST ")+"the key was held by cron-2:77")
+	b.awaitRow("#timeline-table", "cron-2:77", "released")
 
 	// Nobody holds this key, and it has two pages.
 	b.open(s.url + "#key?key=mail/digest")

@@ -13,7 +13,7 @@ const tones = { held: "ok", expired: "critical", lost: "critical", forced: "warn
 const gapCauses = {
   counted: "Short, released holds were counted instead of listed.",
   dropped: "Records were dropped, because the journal failed or was too slow.",
-  offline: "Nothing was recorded.",
+  offline: "Nothing was recorded, and a hold may have ended earlier than shown.",
   before: "The journal did not exist yet, or has deleted its records.",
 };
 

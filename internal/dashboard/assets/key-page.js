@@ -66,12 +66,17 @@ function needsSamples({ live, journal: { holds: response }, params }) {
   return live?.history.some((grant) => grant.goneBy < readAt && !holds.some((hold) => hold.token === grant.token));
 }
 
-/** Says who held the key at a time. A missing record never proves that the key was free. @param {HistoryView} data @param {number} at */
+/**
+ * Says who held the key at a time. Without seconds, the server takes that as the whole minute.
+ * A missing record never proves that the key was free.
+ * @param {HistoryView} data
+ * @param {number} at
+ */
 function answer({ holds, gaps, next, complete, readAt }, at) {
   if (at > readAt) return h("p", { id: "answer", class: "banner" }, time(at), " is in the future.");
   const holders = holds.map((hold, i) => [i > 0 && ", ", owner(hold.owner, holderName(hold)), ` (token ${hold.token}, ${outcomeName(hold)})`]);
   return h("p", { id: "answer", class: `banner ${gaps.length > 0 ? "warning" : ""}` },
-    "At ", time(at), holds.length > 0 ? [" the key was held by ", holders, next && " and others", "."]
+    at % 60_000 === 0 ? "In the minute from " : "At ", time(at), holds.length > 0 ? [" the key was held by ", holders, next && " and others", "."]
       : gaps.length > 0 ? " the holder is unknown." : [" no hold is recorded.", !complete && ` ${incomplete}`],
     gaps.map((gap) => [" ", describeGap(gap)]));
 }
