@@ -31,9 +31,10 @@ Each stands for the whole day, minute or second that it names:
   2026-12-25T03:12:45+01:00  @1798168320
   'Dec 25 03:12:45'  'Fri Dec 25 03:12:45 UTC 2026'
 
-EXIT is the exit code of dlm run. An end is "presumed" if none was recorded: the
-holder was killed, or could not reach the journal and may have finished its work.
-A gap is a period that may have further holds.
+EXIT is the exit code of dlm run, or ? if it is unknown. An end is "presumed" if
+none was recorded: the holder was killed, or could not reach the journal or the
+daemon and may have finished its work. A gap is a period that may have further
+holds.
 
 An empty result is not an error. The exit code is 64 if no journal is set, and
 69 if it cannot be read.`

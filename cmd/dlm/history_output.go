@@ -53,9 +53,10 @@ func (r *historyReport) write(w io.Writer) error {
 }
 
 func (r *historyReport) writeTable(b *strings.Builder, holds ...history.Hold) {
-	t := newTable(b, "START", "DURATION", "WAITED", "KEY", "MODE", "TOKEN", "HOLDER", "EXIT", "OUTCOME")
+	// The columns whose width users control come after the outcome and the exit code.
+	t := newTable(b, "START", "DURATION", "EXIT", "OUTCOME", "KEY", "HOLDER", "MODE", "TOKEN", "WAITED", "REASON")
 	for _, h := range holds {
-		start, duration, waited, exit := r.format(h.Start), round(r.duration(h)).String(), round(h.Waited).String(), "-"
+		start, duration, waited := r.format(h.Start), round(r.duration(h)).String(), round(h.Waited).String()
 		switch {
 		case h.StartUnknown:
 			start, duration, waited = "before "+start, "-", "-"
@@ -64,14 +65,12 @@ func (r *historyReport) writeTable(b *strings.Builder, holds ...history.Hold) {
 		case h.Presumed:
 			duration = "~" + duration
 		}
-		if h.ExitStatus != nil {
-			exit = strconv.Itoa(*h.ExitStatus)
-		}
 		mode := modeOf(h)
 		if h.Permits > 1 {
 			mode = fmt.Sprintf("%s(%d)", mode, h.Permits)
 		}
-		t.row(start, duration, waited, quote(redactKey(h.Key)), mode, strconv.FormatInt(h.Token, 10), quote(h.Owner), exit, describeOutcome(h))
+		t.row(start, duration, describeExit(h), describeOutcome(h), quote(redactKey(h.Key)), quote(h.Owner),
+			mode, strconv.FormatInt(h.Token, 10), waited, describeReason(h))
 	}
 	_ = t.flush() // a Builder does not fail
 }
@@ -85,19 +84,36 @@ func modeOf(h history.Hold) string {
 }
 
 func describeOutcome(h history.Hold) string {
-	text := string(h.Outcome)
-	if h.ForcedBy != "" {
-		text += " by " + h.ForcedBy
+	text := printable(string(h.Outcome))
+	switch {
+	case h.Planned && h.Outcome == history.Expired:
+		return text + " as planned"
+	case h.Presumed:
+		return text + " (presumed)"
 	}
-	if h.Planned && h.Outcome == history.Expired {
-		text += " as planned"
-	} else if h.Presumed {
-		text += " (presumed)"
+	return text
+}
+
+// describeExit marks the exit code as unknown if the holder may have had no chance to record it.
+func describeExit(h history.Hold) string {
+	switch {
+	case h.ExitStatus != nil:
+		return strconv.Itoa(*h.ExitStatus)
+	case h.Abnormal() || h.Outcome == history.Unknown:
+		return "?"
+	}
+	return "-"
+}
+
+func describeReason(h history.Hold) string {
+	var parts []string
+	if h.ForcedBy != "" {
+		parts = append(parts, "forced by "+h.ForcedBy)
 	}
 	if h.Reason != "" {
-		text += ": " + h.Reason
+		parts = append(parts, h.Reason)
 	}
-	return printable(text)
+	return cmp.Or(printable(strings.Join(parts, ": ")), "-")
 }
 
 // duration returns how long a hold lasted, or has lasted so far.
@@ -123,7 +139,7 @@ func (r *historyReport) emptyNote() string {
 var gapCauses = map[history.GapKind]string{
 	history.GapCounted: "short, released holds were counted instead of listed",
 	history.GapDropped: "records were dropped, because the journal failed or was too slow",
-	history.GapOffline: "nothing was recording",
+	history.GapOffline: "nothing was recording, and a hold may have ended earlier than shown",
 	history.GapBefore:  "the journal did not exist yet, or has deleted its records",
 }
 

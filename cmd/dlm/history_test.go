@@ -63,13 +63,13 @@ func TestHistoryTable(t *testing.T) {
 	}
 	want := `Holds since 2026-12-26 01:30:00 +01:00
 
-START                       DURATION  WAITED  KEY    MODE       TOKEN  HOLDER  EXIT  OUTCOME
-2026-12-26 03:29:00 +01:00  1m0s      0s      a      permit(3)  6      h:6     -     held
-2026-12-26 03:26:00 +01:00  2m0s      1s      "a b"  shared     5      h:5     0     released
-2026-12-26 03:24:00 +01:00  ~1m0s     0s      a      exclusive  4      h:4     -     expired (presumed)
-2026-12-26 03:22:00 +01:00  1m0s      0s      a      exclusive  3      h:3     79    forced by ann@h
-2026-12-26 03:20:00 +01:00  1m0s      0s      a      exclusive  2      h:2     -     lost: session
-2026-12-26 03:18:00 +01:00  >1m0s     0s      a      exclusive  1      h:1     -     unknown
+START                       DURATION  EXIT  OUTCOME             KEY    HOLDER  MODE       TOKEN  WAITED  REASON
+2026-12-26 03:29:00 +01:00  1m0s      -     held                a      h:6     permit(3)  6      0s      -
+2026-12-26 03:26:00 +01:00  2m0s      0     released            "a b"  h:5     shared     5      1s      -
+2026-12-26 03:24:00 +01:00  ~1m0s     ?     expired (presumed)  a      h:4     exclusive  4      0s      -
+2026-12-26 03:22:00 +01:00  1m0s      79    forced              a      h:3     exclusive  3      0s      forced by ann@h
+2026-12-26 03:20:00 +01:00  1m0s      ?     lost                a      h:2     exclusive  2      0s      session
+2026-12-26 03:18:00 +01:00  >1m0s     ?     unknown             a      h:1     exclusive  1      0s      -
 
 Gap from 2026-12-26 03:26:00 +01:00 to 2026-12-26 03:27:00 +01:00: short, released holds were counted instead of listed (70, of all keys).
 Gap until 2026-12-26 03:10:00 +01:00: the journal did not exist yet, or has deleted its records.
@@ -86,6 +86,21 @@ This journal has only the holds of programs that write to it.
 		`"holds":70},{"kind":"before","to":"2026-12-26T03:10:00+01:00","holds":0}],"complete":false,"more":true}` + "\n"
 	if got := showHistory(t, always(page), "--json", "--limit=1"); got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
+	}
+}
+
+func TestOutcomeAndExitCodeFitTheScreen(t *testing.T) {
+	t.Parallel()
+	long := strings.Repeat("x", 200)
+	h := history.Hold{Key: long, Owner: long, ForcedBy: long, Reason: long, Start: minutesAgo(1e6), End: minutesAgo(1), ExitStatus: new(137)}
+	h.Outcome, h.Presumed = history.Released, true
+	unseen := h
+	unseen.StartUnknown = true
+	lines := strings.Split(showHistory(t, always(history.Page{Holds: []history.Hold{h, unseen}})), "\n")
+	for _, line := range lines[1:3] {
+		if !strings.Contains(line[:100], "137   released (presumed) ") {
+			t.Errorf("the first 100 columns are %q", line[:100])
+		}
 	}
 }
 

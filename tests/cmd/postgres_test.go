@@ -58,8 +58,8 @@ func testPostgresJournal(t *testing.T, pg *servers.Postgres) {
 	}
 	s.fails(t, 69, "no history has been recorded", "history")
 	// The command ends when it finds its own hold, so the tables exist before dlm exits.
-	s.run(t, 3, "run", "k", "--", "sh", "-c", `until "$0" history k 2>&1 | grep -q ' held$'; do sleep 0.1; done; exit 3`, binary)
-	if out := s.run(t, 0, "history", "k"); !regexp.MustCompile(` 3 +released\n`).MatchString(out) {
+	s.run(t, 3, "run", "k", "--", "sh", "-c", `until "$0" history k 2>&1 | grep -q ' held '; do sleep 0.1; done; exit 3`, binary)
+	if out := s.run(t, 0, "history", "k"); !regexp.MustCompile(` 3 +released `).MatchString(out) {
 		t.Errorf("history says %s", out)
 	}
 }
