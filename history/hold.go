@@ -54,7 +54,7 @@ type Hold struct {
 	Planned bool
 	Outcome Outcome
 	// Presumed reports that nobody saw the end: Outcome and End follow from the TTL and the
-	// holder's last sign of life.
+	// holder's last sign of life. The holder may have finished earlier and failed to say so.
 	Presumed bool
 	// Reason explains the outcome in a few words, or is empty.
 	Reason string

@@ -75,7 +75,8 @@ const (
 	GapCounted GapKind = "counted"
 	// GapDropped means that records were dropped, because the journal failed or was too slow.
 	GapDropped GapKind = "dropped"
-	// GapOffline means that the recorder did not run, or did not see the store's changes.
+	// GapOffline means that the recorder did not run or did not see the store's changes, or that
+	// holders could not reach it. A hold that is shown during the gap may have ended by then.
 	GapOffline GapKind = "offline"
 	// GapBefore is the time before the journal's records start: it did not exist yet, or
 	// has deleted them.

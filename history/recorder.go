@@ -26,6 +26,10 @@ type Options struct {
 	// Name identifies a complete recorder across restarts. Its open holds then stay open
 	// while it is down, and it can use [Recorder.Apply]. Without Complete it is ignored.
 	Name string
+	// Service declares that the process is meant to run all the time, as a daemon is. It then
+	// writes a sign of life while it is idle too, and a start records the time since the last
+	// one of any service as a [GapOffline]. A complete recorder has such gaps without it.
+	Service bool
 	// Identity is the [Hold.ForcedBy] of an observed forced release. The default is user@host.
 	Identity string
 	// OnError is called in the recorder's goroutine when the journal starts to fail.

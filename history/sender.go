@@ -30,6 +30,7 @@ type sender struct {
 	takenAt   time.Time
 	heartbeat time.Duration // the time to the next one, or 0 if none is needed
 	wroteAt   time.Time
+	aliveAt   time.Time // of a service's last sign of life
 	pruning   bool
 	// incomplete is set if the journal was replaced, and lacks open holds that are not tracked.
 	incomplete bool
@@ -45,7 +46,7 @@ func (s *sender) loop(ctx context.Context) {
 	r := s.r
 	defer close(r.done)
 	defer s.closeJournals()
-	if !r.opts.Complete {
+	if !r.opts.Complete && !r.opts.Service {
 		s.await(ctx, r.wake, 0)
 	}
 	for pause := writePause; ; {
@@ -157,13 +158,20 @@ func (s *sender) open(ctx context.Context) error {
 		return err
 	}
 	s.journal = journal
-	stored, err := journal.Resume(ctx, r.writer.Name)
+	name := r.writer.Name
+	if s.isService() {
+		name = services.Name
+	}
+	stored, err := journal.Resume(ctx, name)
 	if err != nil {
 		return err
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
+	case !s.resumed && s.isService():
+		s.resumed, s.stored.Journal = true, stored.Journal
+		s.noteDowntime(stored.Position.Time)
 	case !s.resumed:
 		s.resumed, s.stored = true, stored
 		if stored.Position.Index > 0 { // the replay covers the time in between
@@ -236,6 +244,7 @@ func (s *sender) take(closing, flushing bool) {
 	last.Holds = append(last.Holds, starts[:n]...)
 	s.steps = append(s.steps, step{batch: last})
 	s.addHolds(starts[n:])
+	s.addSignOfLife(now, closing) // last, because it ends the downtime whose gap is written above
 }
 
 func (s *sender) addHolds(holds []Hold) {
@@ -274,7 +283,7 @@ func (s *sender) heartbeatInterval() time.Duration {
 	switch {
 	case s.r.writer.Durable:
 		return MaxHeartbeat
-	case len(b.written) == 0 && !b.untracked && !s.r.opts.Complete:
+	case len(b.written) == 0 && !b.untracked && !s.r.opts.Complete && !s.r.opts.Service:
 		return 0
 	}
 	return min(max(b.shortestTTL()/3, writePause), MaxHeartbeat)
@@ -311,7 +320,7 @@ func (s *sender) write(ctx context.Context, next *step) error {
 	}
 	b := &next.batch
 	s.wroteAt = time.Now()
-	b.Writer, b.Since = s.r.writer, s.r.synced // only this goroutine changes synced
+	b.Writer, b.Since = cmp.Or(b.Writer, s.r.writer), s.r.synced // only this goroutine changes synced
 	if s.heartbeat > 0 {
 		b.Heartbeat = s.wroteAt
 	}
@@ -328,7 +337,8 @@ func (s *sender) prune(ctx context.Context) error {
 	defer cancel()
 	defer context.AfterFunc(closing, cancel)()
 	more, err := s.journal.Prune(ctx)
-	if s.pruning = more; closing.Err() != nil {
+	s.pruning = more
+	if closing.Err() != nil {
 		return nil
 	}
 	return err
@@ -339,7 +349,8 @@ func (s *sender) report(err error) {
 	err = r.wrap(err)
 	r.mu.Lock()
 	first := err != nil && r.stats.Err == nil
-	if r.stats.Err = err; err != nil {
+	r.stats.Err = err
+	if err != nil {
 		r.stats.Failures++
 	}
 	r.mu.Unlock()

@@ -25,18 +25,25 @@ type Journal interface {
 	Gap(g history.Gap)
 }
 
+// minOutage is the shortest silence of the log that counts as an outage. The command tries to
+// release its lock for longer than that, and an election takes less.
+const minOutage = 3 * time.Second
+
 // holdRecorder passes the changes of the state machine on. fsm.mu guards it.
 type holdRecorder struct {
 	journal Journal            // or nil
 	onEnd   func(history.Hold) // or nil
 	ledTerm atomic.Uint64      // the latest term in which this process led
+	// outage is the time between two entries that shows one. While any key is held, a leader
+	// appends an entry at least once per heartbeat timeout.
+	outage time.Duration
 
 	restored bool      // the journal has yet to learn that the state came from a snapshot
 	latest   time.Time // of the last entry
 }
 
 func newHoldRecorder(cfg *Config, nodeID string) *holdRecorder {
-	r := &holdRecorder{onEnd: cfg.OnHoldEnd}
+	r := &holdRecorder{onEnd: cfg.OnHoldEnd, outage: max(minOutage, 2*cfg.HeartbeatTimeout)}
 	if cfg.Journal != nil {
 		r.journal = cfg.Journal(nodeID)
 	}
@@ -47,7 +54,11 @@ func newHoldRecorder(cfg *Config, nodeID string) *holdRecorder {
 }
 
 func (r *holdRecorder) apply(m *state.Machine, l *raft.Log, e *state.Entry) state.Outcome {
+	previous := r.latest
 	r.latest = l.AppendedAt.Round(0)
+	if !r.restored && !previous.IsZero() && r.latest.Sub(previous) > r.outage {
+		r.noteOutage(m, previous)
+	}
 	if r.restored && r.journal != nil { // only an entry relates the snapshot to the wall clock
 		at, open := m.OpenHolds(e, r.latest)
 		r.journal.Restore(history.Position{Index: m.Stats().Index, Time: at}, open)
@@ -76,6 +87,14 @@ func (r *holdRecorder) apply(m *state.Machine, l *raft.Log, e *state.Entry) stat
 		r.journal.Gap(history.Gap{Kind: history.GapOffline, From: r.latest, To: r.latest.Add(changes.Paused)})
 	}
 	return outcome
+}
+
+// noteOutage records a gap if a key was held while the log was silent. The log is complete,
+// but the holder could neither release the key nor report its exit code.
+func (r *holdRecorder) noteOutage(m *state.Machine, since time.Time) {
+	if m.NoteOutage() && r.journal != nil {
+		r.journal.Gap(history.Gap{Kind: history.GapOffline, From: since, To: r.latest})
+	}
 }
 
 // SyncJournal waits until [Config.Journal] has received all that the cluster committed

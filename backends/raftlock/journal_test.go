@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/history"
 	"github.com/go-dlm/dlm/internal/backend/forcedby"
 )
@@ -15,6 +16,7 @@ import (
 type listJournal struct {
 	mu       sync.Mutex
 	lines    []string
+	presumed []string // the keys
 	restored history.Position
 	open     []history.Hold
 	gaps     []history.Gap
@@ -27,6 +29,9 @@ func (j *listJournal) Apply(_ history.Position, holds []history.Hold) {
 	defer j.mu.Unlock()
 	for _, h := range holds {
 		j.lines = append(j.lines, fmt.Sprintln(h.Key, h.Outcome, h.ForcedBy, h.Token, h.Start.UTC(), h.End.UTC()))
+		if h.Presumed {
+			j.presumed = append(j.presumed, h.Key)
+		}
 	}
 }
 
@@ -74,7 +79,7 @@ func (js *journals) of(t *testing.T, n *Node) *listJournal {
 	j := js.byNode[n.ID()]
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	return &listJournal{lines: slices.Clone(j.lines), restored: j.restored, open: j.open, gaps: slices.Clone(j.gaps)}
+	return &listJournal{lines: slices.Clone(j.lines), presumed: slices.Clone(j.presumed), restored: j.restored, open: j.open, gaps: slices.Clone(j.gaps)}
 }
 
 func TestAllNodesRecordTheSameHolds(t *testing.T) {
@@ -139,6 +144,51 @@ func TestJournalLearnsOfASnapshot(t *testing.T) {
 		must(t, c.node(leader).Restore(t.Context(), Backup{TokenFloor: lease.Token, GrantDelay: time.Hour}))
 		if gaps := js.of(t, c.node(leader)).gaps; len(gaps) != 1 || gaps[0].To.Sub(gaps[0].From) != time.Hour {
 			t.Errorf("the gaps after a restore are %v", gaps)
+		}
+	}, js.configure)
+}
+
+func TestJournalLearnsOfAnOutage(t *testing.T) {
+	js := &journals{byNode: make(map[string]*listJournal)}
+	withCluster(t, func(t *testing.T, c *testCluster) {
+		outage := func() (from, to time.Time) {
+			from = time.Now()
+			for i := range 3 {
+				c.kill(i)
+			}
+			time.Sleep(time.Minute)
+			for i := range 3 {
+				c.start(i)
+			}
+			to = time.Now()
+			for i := range 3 {
+				waitReady(t, c.node(i))
+			}
+			return from, to
+		}
+		outage() // nothing is held, so the history stays exact
+		b, leases := c.backend(0), map[string]driver.Lease{}
+		for _, key := range []string{"silent", "renewed", "planned"} {
+			req := request(key, "a")
+			req.TTL = time.Minute
+			lease, err := b.Acquire(t.Context(), req)
+			must(t, err)
+			leases[key] = lease
+		}
+		must(t, b.ReportHold(t.Context(), history.Hold{Key: "planned", Owner: "a", Token: leases["planned"].Token, Planned: true, ExitStatus: new(0)}))
+		time.Sleep(10 * time.Second) // nor is an idle holder an outage
+		from, to := outage()
+		must(t, extend(c.backend(0), leases["renewed"]))
+		time.Sleep(2 * time.Minute)
+
+		for i := range 3 {
+			j := js.of(t, c.node(i))
+			if len(j.gaps) != 1 || j.gaps[0].From.After(from) || j.gaps[0].From.Before(from.Add(-time.Second)) || j.gaps[0].To.Before(to) {
+				t.Errorf("node %d has the gaps %v, want one from %v to %v", i, j.gaps, from, to)
+			}
+			if !slices.Equal(j.presumed, []string{"silent"}) {
+				t.Errorf("node %d presumes the ends of %q", i, j.presumed)
+			}
 		}
 	}, js.configure)
 }

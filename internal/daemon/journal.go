@@ -16,6 +16,7 @@ import (
 	"github.com/go-dlm/dlm/history"
 	"github.com/go-dlm/dlm/internal/daemon/server"
 	"github.com/go-dlm/dlm/internal/policy"
+	"github.com/go-dlm/dlm/internal/sqlitefile"
 )
 
 const (
@@ -37,7 +38,7 @@ func (d *daemon) openJournal(nodeID string) *journal {
 	d.restoreJournalMode()
 	log, warnings := d.api.Logger, policy.NewBucket(1.0/60, 1)
 	j := &journal{Recorder: history.NewRecorder(d.journal, &history.Options{
-		Name: nodeID, Complete: nodeID != "",
+		Name: nodeID, Complete: nodeID != "", Service: nodeID == "",
 		OnError: func(err error) {
 			if warnings.Take(time.Now()) {
 				log.Warn("cannot write the history; locks are not affected", "journal", d.journal.String(), "error", err)
@@ -176,7 +177,7 @@ func (r raftReader) History(ctx context.Context, q history.Query) (history.Page,
 	return page, err
 }
 
-// findings reports on the node's credentials and its journal.
+// findings reports on the node's credentials, its journal and the disk of a SQLite store.
 func (d *daemon) findings() []driver.Finding {
 	f := driver.Finding{Check: server.JournalCheck}
 	switch {
@@ -191,7 +192,11 @@ func (d *daemon) findings() []driver.Finding {
 			f.Fix = "check the journal's disk, permissions or server; locks are not affected"
 		}
 	}
-	return append(d.credentials.findings(), f)
+	findings := append(d.credentials.findings(), f)
+	if d.store != nil && d.store.Name == "sqlite" {
+		findings = append(findings, sqlitefile.CheckSpace(d.store.File)...)
+	}
+	return findings
 }
 
 func (j *journal) registerMetrics(registry prometheus.Registerer) {

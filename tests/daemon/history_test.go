@@ -241,3 +241,36 @@ func TestOnlyTheHolderAmendsItsRecord(t *testing.T) {
 		}
 	}
 }
+
+// A job ends while the daemon is down, so it can neither release its lock nor report its exit code.
+func TestHistoryOfAnOutage(t *testing.T) {
+	t.Parallel()
+	for _, store := range []string{"raft", "sqlite"} {
+		for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
+			t.Run(fmt.Sprint(store, "/", signal), func(t *testing.T) {
+				t.Parallel()
+				dir := t.TempDir()
+				args := []string{"--listen", freeAddr(t), "--data-dir", dir}
+				if store == "sqlite" {
+					args = append(args[:2], "--store", "sqlite://"+dir+"/locks.db", "--journal", dir+"/history.db")
+				}
+				n := serve(t, args...).ready()
+				run := cli(t, urlOf(n))
+				job := run("run", "--ttl=10s", "k", "--", "sh", "-c", "echo started; until [ -e "+dir+"/done ]; do sleep 0.1; done")
+				job.stdout.Await(t, "started")
+				run("history", "k").wait(0, " held ")
+				<-n.signal(signal).exited
+				outage := time.After(history.MaxHeartbeat + 2*time.Second) // a shorter one passes for a restart
+				must(t, os.WriteFile(dir+"/done", nil, 0o600))
+				<-job.exited
+				during := time.Now()
+				<-outage
+
+				serve(t, args...).ready()
+				servers.Until(t, "the hold ends", func() bool { return !strings.Contains(run("history", "--json", "k").wait(0), `"outcome":"held"`) })
+				run("history", "k").wait(0, " ?     expired (presumed) ")
+				run("history", "--json", "--at", during.Format(time.RFC3339Nano), "k").wait(0, `"kind":"offline"`)
+			})
+		}
+	}
+}

@@ -13,6 +13,7 @@ const (
 	Withdrawn   = "granted to a request that its client withdrew"
 	Unconfirmed = "handed to a waiter that never confirmed it"
 	Planned     = "left to run out by its holder"
+	Outage      = "not renewed after an outage of the daemon; the holder may have finished meanwhile"
 )
 
 // Expiry returns the outcome and the reason of a lease that ran out. A waiter may use a

@@ -30,6 +30,7 @@ type holdLog struct {
 	starts      map[int64]holdStart
 	unconfirmed map[int64]bool // handed over, and not renewed since
 	planned     map[int64]bool // meant to expire
+	cutOff      map[int64]bool // open during an outage, and not renewed since
 
 	// These belong to the entry that is being applied.
 	wall     time.Time // at the machine's log time
@@ -47,7 +48,10 @@ type holdStart struct {
 // clock time of the entry. Once a machine has used it, it must use it for all entries.
 func (m *Machine) RecordHolds(index, term uint64, e *Entry, wall time.Time) (Outcome, Changes) {
 	if m.holds == nil {
-		m.holds = &holdLog{machine: m, starts: make(map[int64]holdStart), unconfirmed: make(map[int64]bool), planned: make(map[int64]bool)}
+		m.holds = &holdLog{
+			machine: m, starts: make(map[int64]holdStart),
+			unconfirmed: make(map[int64]bool), planned: make(map[int64]bool), cutOff: make(map[int64]bool),
+		}
 		m.table.OnExpiry = m.holds.expired
 	}
 	l, pausedUntil, lastToken := m.holds, m.pausedUntil, m.table.LastToken
@@ -58,6 +62,16 @@ func (m *Machine) RecordHolds(index, term uint64, e *Entry, wall time.Time) (Out
 		l.changes.Paused = m.pausedUntil - m.now
 	}
 	return outcome, l.changes
+}
+
+// NoteOutage records that the cluster has served nobody since the last entry, and reports
+// whether any key was held. Such a holder may have finished and failed to release, so the
+// expiry of its lease is only presumed to be its end. Call it after [Machine.RecordHolds].
+func (m *Machine) NoteOutage() (held bool) {
+	for r := range m.table.AllGrants() {
+		m.holds.cutOff[r.ID], held = true, true
+	}
+	return held
 }
 
 // reuse empties a slice, but does not keep the memory of a mass expiry.
@@ -97,7 +111,10 @@ func (l *holdLog) Granted(r *lockrules.Record, waited time.Duration, handedOver 
 	l.changes.Holds = append(l.changes.Holds, h)
 }
 
-func (l *holdLog) Renewed(token int64) { delete(l.unconfirmed, token) }
+func (l *holdLog) Renewed(token int64) {
+	delete(l.unconfirmed, token)
+	delete(l.cutOff, token)
+}
 
 func (l *holdLog) Downgraded(r *lockrules.Record) {
 	delete(l.unconfirmed, r.ID)
@@ -115,7 +132,12 @@ func (l *holdLog) Forced(r *lockrules.Record) { l.end(r, history.Forced, l.wall)
 func (l *holdLog) expired(r *lockrules.Record) {
 	// Only a hand-over without a renewal ends before its TTL, which also shows in a snapshot.
 	outcome, reason := holdend.Expiry(l.unconfirmed[r.ID] || r.Expires-r.Since < r.TTL, l.planned[r.ID])
-	l.end(r, outcome, l.wall.Add(r.Expires-l.machine.now)).Reason = reason
+	presumed := l.cutOff[r.ID] && outcome == history.Expired && !l.planned[r.ID]
+	if presumed {
+		reason = holdend.Outage
+	}
+	h := l.end(r, outcome, l.wall.Add(r.Expires-l.machine.now))
+	h.Reason, h.Presumed = reason, presumed
 }
 
 func (l *holdLog) end(r *lockrules.Record, outcome history.Outcome, at time.Time) *history.Hold {
@@ -130,6 +152,7 @@ func (l *holdLog) end(r *lockrules.Record, outcome history.Outcome, at time.Time
 	delete(l.starts, r.ID)
 	delete(l.unconfirmed, r.ID)
 	delete(l.planned, r.ID)
+	delete(l.cutOff, r.ID)
 	l.changes.Holds = append(l.changes.Holds, h)
 	return &l.changes.Holds[len(l.changes.Holds)-1]
 }
