@@ -70,6 +70,7 @@ func TestJournal(t *testing.T) {
 		"merge": testMerge, "queries": testQueries, "paging": testPaging, "presumed": testPresumed, "gaps": testGaps,
 		"abandon": testAbandon, "age": testRetentionByAge, "size": testRetentionBySize, "format": testFormat, "first use": testFirstUse,
 		"client suffix": testClientSuffix, "silent holder": testSilentHolder, "replaced": testReplaced,
+		"other client": testOtherClient, "stopped writer": testStoppedWriter, "many gaps": testManyGaps,
 	})
 }
 
@@ -200,6 +201,51 @@ func testClientSuffix(s *site) {
 		s.equal("held", s.page(j, history.Query{Since: began, Holder: "x@bill"}).Holds, []history.Hold{bound})
 	}
 	s.equal("all", s.keys(j, history.Query{}), "k k")
+}
+
+// A client of the daemon cannot amend another's hold, whichever record comes first.
+func testOtherClient(s *site) {
+	j := s.open("")
+	own := released("k", time.Hour, time.Minute)
+	own.Owner = "job/X@billing"
+	foreign := history.Hold{Key: "k", Owner: "job/X@other", End: began, ExitStatus: new(9), Reason: "no", Planned: true}
+	for token, order := range [][]history.Hold{{own, foreign}, {foreign, own}} {
+		for _, h := range order {
+			h.Token = int64(token)
+			s.write(j, h)
+		}
+		own.Token = int64(token)
+		s.equal("the hold", s.page(j, history.Query{Limit: 1}).Holds, []history.Hold{own})
+	}
+}
+
+// The time since a complete writer's last run is a gap, unless the run is live.
+func testStoppedWriter(s *site) {
+	j := s.open("")
+	run := history.Run{From: ago(2 * time.Hour), To: ago(time.Hour), Live: true}
+	gaps := func() []history.Gap {
+		check(s, j.Write(s.Context(), &history.Batch{Writer: node, Since: run.From, Runs: []history.Run{run}}))
+		return s.page(j, history.Query{Since: run.From}).Gaps
+	}
+	s.equal("live", len(gaps()), 0)
+	run.Live = false
+	if got := gaps(); len(got) != 1 || got[0].Kind != history.GapOffline || !got[0].From.Equal(run.To) {
+		s.Errorf("gaps %+v, want one from %v", got, run.To)
+	}
+}
+
+// A page bounds its gaps by joining the oldest, and leaves none out.
+func testManyGaps(s *site) {
+	const stored, shown = 60, 50
+	batch := &history.Batch{Writer: node, Since: ago(100 * time.Hour), Gaps: map[int64]history.Gap{}}
+	for i := range int64(stored) {
+		to := ago(time.Duration(i) * time.Hour)
+		batch.Gaps[i] = history.Gap{Kind: history.GapDropped, From: to.Add(-time.Minute), To: to, Holds: min(stored-1-i, 1)} // the oldest has no count
+	}
+	j := s.open("")
+	check(s, j.Write(s.Context(), batch))
+	gaps := s.page(j, history.Query{Since: batch.Since}).Gaps
+	s.equal("the oldest", gaps[min(shown, len(gaps))-1:], []history.Gap{{Kind: history.GapDropped, From: batch.Gaps[stored-1].From, To: batch.Gaps[shown-1].To}})
 }
 
 // Retention must not end the hold of a process that could not reach the journal for a while.
@@ -367,6 +413,9 @@ func testAbandon(s *site) {
 		return history.Hold{Key: key, Start: ago(start), TTL: time.Hour, Outcome: history.Held}
 	}
 	s.write(j, held("missed", time.Hour), held("open", time.Hour), held("later", time.Second))
+	handle := held("handle", 2*time.Hour) // its end follows from its expiry
+	handle.Expires = ago(-time.Hour)
+	s.write(j, handle)
 	position := history.Position{Index: 9, Time: began}
 	replica, run := history.Writer{Name: "replica", Durable: true}, history.Run{From: ago(time.Hour), To: began}
 	check(s, j.Write(s.Context(), &history.Batch{Writer: replica, Holds: []history.Hold{held("other", time.Hour)}, Position: &position, Runs: []history.Run{run}}))
@@ -376,13 +425,13 @@ func testAbandon(s *site) {
 
 	a := &history.Abandonment{Before: ago(time.Minute), LastSeen: ago(5 * time.Minute), Except: map[history.ID]bool{{Key: "open"}: true}}
 	check(s, j.Abandon(s.Context(), node, a))
-	s.equal("held", s.keys(j, history.Query{Since: began}), "later other open")
+	s.equal("held", s.keys(j, history.Query{Since: began}), "later other open handle")
 	missed := held("missed", time.Hour)
 	missed.Outcome, missed.End = history.Unknown, a.LastSeen
 	s.equal("missed", s.page(j, history.Query{Key: "missed"}).Holds, []history.Hold{missed})
 	a.Replicas = true
 	check(s, j.Abandon(s.Context(), node, a))
-	s.equal("held", s.keys(j, history.Query{Since: began}), "later open")
+	s.equal("held", s.keys(j, history.Query{Since: began}), "later open handle")
 }
 
 // prune takes each step with a new connection, as short-lived processes do.

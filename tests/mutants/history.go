@@ -26,4 +26,25 @@ var historyMutants = []mutant{
 		pkg:  "./history",
 		test: "^TestObserver$/^detach",
 	},
+	{
+		name: "history/downtime-leaves-no-gap",
+		file: "history/service.go",
+		old:  "started.Sub(lastSign) > maxSilence",
+		new:  "started.Sub(lastSign) > time.Hour",
+		pkg:  "./history", test: "^TestDowntimeOfAService$",
+	},
+	{
+		name: "history/outage-leaves-no-gap",
+		file: "backends/raftlock/journal.go",
+		old:  "if m.NoteOutage() && r.journal != nil {",
+		new:  "if m.NoteOutage() && false {",
+		pkg:  "./backends/raftlock", test: "^TestJournalLearnsOfAnOutage$",
+	},
+	{
+		name: "history/any-computed-ttl-hides-a-loss",
+		file: "internal/daemon/server/min_hold.go",
+		old:  "(rest - ttl).Abs() <= min(maxRestError, ttl/2)",
+		new:  "rest > 0",
+		pkg:  "./internal/daemon/server", test: "^TestMinHoldIsRecognized$",
+	},
 }
