@@ -8,6 +8,11 @@
 listen: 127.0.0.1:7420
 data-dir: /var/lib/dlm/raft
 
+# A node that finds its data directory empty may have lost locks that are still held, so
+# grants pause for max-ttl. Only the first start does not. A file beside this one, or in
+# /var/log/dlm, records it. If you rebuild hosts, set "pause-if-empty: true" instead.
+new-cluster: once
+
 # All nodes of a cluster get the same peers, and their own name and peer-listen.
 # name: n1
 # peer-listen: 10.0.0.1:7421
@@ -21,7 +26,7 @@ data-dir: /var/lib/dlm/raft
 # tls-key: /etc/dlm/server.key
 # clients-file: /etc/dlm/clients.yaml
 
-# A restore from a backup pauses grants for this long.
+# Grants pause for this long after a restore, or the loss of all data.
 # max-ttl: 1d
 
 # audit-log: /var/log/dlm/audit.log

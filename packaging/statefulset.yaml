@@ -66,6 +66,7 @@ spec:
             - --name=$(POD_NAME)
             - --listen=:7420
             - --data-dir=/var/lib/dlm/raft
+            - --pause-if-empty # after the loss of all volumes, and at the first start
             - --peer-listen=0.0.0.0:7421
             - --peer-advertise=$(POD_NAME).dlm:7421
             - --peers=dlm-0.dlm:7421,dlm-1.dlm:7421,dlm-2.dlm:7421

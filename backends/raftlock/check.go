@@ -147,7 +147,7 @@ func (n *Node) checkCapacity() driver.Finding {
 	switch {
 	case s.Paused > 0:
 		f.Detail = fmt.Sprintf("grants are paused for another %v, while an earlier cluster's leases run out", s.Paused.Round(time.Second))
-		f.Severity, f.Fix = driver.SeverityCritical, "wait until the leases of the old cluster have run out"
+		f.Severity, f.Fix = driver.SeverityCritical, "wait; "+endPauseAdvice
 	case nearlyFull(s.Locks, n.cfg.MaxLocks) || nearlyFull(s.Waiters, n.cfg.MaxWaiters):
 		f.Severity, f.Fix = driver.SeverityWarning, "raise the limits on all nodes, or find the client that uses them up"
 	}

@@ -78,6 +78,16 @@ type Config struct {
 	// may stay set. The node stops if its cluster was created without it.
 	Restore *Backup
 
+	// PauseIfEmpty makes a cluster that this node helps to create grant nothing for
+	// MaxTTL, unless it is restored. Nodes that have all lost their directories look
+	// like new ones, and the old holders may still be working. Set it unless the
+	// cluster is known to be new. It has no effect on a cluster that exists.
+	PauseIfEmpty bool
+	// OnCluster, if not nil, is called before the node creates or joins a cluster, and by
+	// [Start] if it has one. A program can record that outside Dir, and set PauseIfEmpty
+	// from then on. An error stops the node. It must not use the node.
+	OnCluster func(clusterID string) error
+
 	// Findings, if not nil, reports on the program around this node. [Backend.Check]
 	// on any member includes the result. It must not block.
 	Findings func() []driver.Finding
@@ -205,6 +215,9 @@ func (c *Config) setDefaults() {
 	c.HeartbeatTimeout = cmp.Or(c.HeartbeatTimeout, 500*time.Millisecond)
 	c.Restore = new(*cmp.Or(c.Restore, &Backup{}))
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	if c.OnCluster == nil {
+		c.OnCluster = func(string) error { return nil }
+	}
 	if c.Dial == nil {
 		c.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "tcp", addr)

@@ -24,8 +24,8 @@ var (
 	// [Config.MaxWaiters]. It matches [driver.ErrNotApplied].
 	ErrCapacity = state.ErrCapacity
 
-	// ErrRestoring refuses a request during [Backup.GrantDelay]. It matches
-	// [driver.ErrNotApplied].
+	// ErrRestoring refuses a request during [Backup.GrantDelay], or another pause for
+	// the leases of an earlier cluster. It matches [driver.ErrNotApplied].
 	ErrRestoring = state.ErrRestoring
 
 	// ErrStorage reports that the data directory is unusable: full, damaged, in
@@ -35,6 +35,9 @@ var (
 	errStopped   = errors.New("raftlock: the node has stopped")
 	errNotLeader = errors.New("raftlock: the node is not the leader")
 )
+
+// endPauseAdvice ends the messages about a pause.
+const endPauseAdvice = "if no holder of an earlier cluster can still be working, `dlm cluster shorten-pause 0s` ends the pause"
 
 // ConfigError describes one wrong field of a [Config]. It matches
 // [driver.ErrInvalid].

@@ -31,6 +31,10 @@ func (n *Node) adoptCluster(c storage.Cluster) error {
 		n.halt(err)
 		return err
 	}
+	if err := n.cfg.OnCluster(c.ID); err != nil {
+		n.halt(err)
+		return err
+	}
 	if err := n.store.SaveIdentity(storage.Identity{Node: n.self.ID, Cluster: c}); err != nil {
 		n.haltOnStorage(err)
 		return err
@@ -136,8 +140,8 @@ func (n *Node) createCluster(plan formation.Plan) error {
 	if plan.Restored {
 		n.logRestore(cluster.GrantDelay)
 	} else if cluster.GrantDelay > 0 {
-		n.cfg.Logger.Warn("grants are paused: these nodes have met an earlier cluster, whose holders may still be working; "+
-			"if its leases end sooner, run `dlm cluster shorten-pause`", "grant_delay", cluster.GrantDelay)
+		n.cfg.Logger.Warn("grants are paused: all nodes have started on empty directories, and may have had an earlier cluster; "+
+			endPauseAdvice, "grant_delay", cluster.GrantDelay)
 	}
 	n.cfg.Logger.Info("cluster created", "cluster", n.currentCluster().ID, "members", len(plan.Founders))
 	return nil

@@ -139,14 +139,20 @@ func (n *Node) open() error {
 	if err != nil {
 		return err
 	}
+	if n.cluster.ID != "" {
+		if err := n.cfg.OnCluster(n.cluster.ID); err != nil {
+			return err
+		}
+	}
 	settings := formation.Settings{
-		Self:     n.self,
-		Instance: storage.NewID(),
-		Peers:    n.cfg.Peers,
-		AwaitAdd: n.cfg.AwaitAdd,
-		Restore:  origin,
-		Limits:   n.cfg.limits(),
-		Timing:   n.cfg.timing(),
+		Self:         n.self,
+		Instance:     storage.NewID(),
+		Peers:        n.cfg.Peers,
+		AwaitAdd:     n.cfg.AwaitAdd,
+		Restore:      origin,
+		PauseIfEmpty: n.cfg.PauseIfEmpty,
+		Limits:       n.cfg.limits(),
+		Timing:       n.cfg.timing(),
 	}
 	if err := n.formation.load(settings, n.store.Log); err != nil {
 		return storageError(n.cfg.Dir, err)

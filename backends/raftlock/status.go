@@ -17,7 +17,7 @@ type Stats struct {
 	Term, Applied uint64
 	// Locks counts grants, and Waiters tickets.
 	Locks, Waiters int
-	// GrantsPaused is what remains of [Backup.GrantDelay].
+	// GrantsPaused is what remains of [Backup.GrantDelay], or of the pause of [Config.PauseIfEmpty].
 	GrantsPaused time.Duration
 	// Refusing says that the node grants nothing; [Status.Problem] says why.
 	Refusing bool

@@ -1,6 +1,7 @@
 package raftlock
 
 import (
+	"errors"
 	"testing"
 	"time"
 )
@@ -85,5 +86,56 @@ func TestJoiningNodeDoesNotRecreateItsCluster(t *testing.T) {
 		c.wipe(0)
 		c.start(0)
 		c.wantPause(t, 0, 24*time.Hour)
+	})
+}
+
+func TestPauseIfEmpty(t *testing.T) {
+	pause := func(cfg *Config) { cfg.PauseIfEmpty = true }
+	wipeAll := func(c *testCluster) {
+		c.killAll()
+		for i := range 3 {
+			c.wipe(i)
+		}
+	}
+	for name, tc := range map[string]struct {
+		setup func(*testCluster)
+		pause time.Duration
+	}{
+		"all restart":        {func(c *testCluster) { c.killAll(); c.startEach(pause, 0, 1, 2) }, 0},
+		"one is empty":       {func(c *testCluster) { c.wipe(2); c.start(2, pause) }, 0},
+		"all are empty":      {func(c *testCluster) { wipeAll(c); c.startEach(pause, 0, 1, 2) }, 2 * time.Hour},
+		"one founder has it": {func(c *testCluster) { wipeAll(c); c.start(0); c.start(1, pause); c.start(2) }, 2 * time.Hour},
+		"standalone":         {func(c *testCluster) { wipeAll(c); c.start(2, withoutPort, pause) }, 2 * time.Hour},
+		"restored": {func(c *testCluster) {
+			wipeAll(c)
+			for i := range 3 {
+				c.start(i, pause, withRestore(Backup{GrantDelay: time.Minute}))
+			}
+		}, time.Minute},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, func(t *testing.T, c *testCluster) {
+				tc.setup(c)
+				c.wantPause(t, 2, tc.pause)
+			}, withMaxTTL(2*time.Hour))
+		})
+	}
+}
+
+// A node that cannot record its cluster must not have one, or a loss would go unnoticed.
+func TestOnClusterPrecedesTheCluster(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		full := errors.New("full")
+		failing := func(cfg *Config) { cfg.OnCluster = func(string) error { return full } }
+		c := newCluster(t, 1)
+		n := c.start(0, failing)
+		<-n.Done()
+		if !errors.Is(n.Err(), full) || n.Stats().ClusterID != "" {
+			t.Errorf("the node has stopped with %v, in cluster %q", n.Err(), n.Stats().ClusterID)
+		}
+		waitReady(t, c.start(0))
+		c.kill(0)
+		_, err := c.tryStart(0, failing)
+		wantError(t, err, full, "")
 	})
 }

@@ -137,8 +137,9 @@ func restoreBackup(ctx context.Context, api clusterAPI, backup raftlock.Backup) 
 func (c *clusterCLI) shortenPause() *cobra.Command {
 	return &cobra.Command{
 		Use:   "shorten-pause TIME",
-		Short: "End the pause after a restore within TIME from now",
-		Long: `End the pause after a restore within TIME from now.
+		Short: "End a pause of grants within TIME from now",
+		Long: `End a pause of grants within TIME from now. Grants pause after a restore, a merge,
+or a start of all nodes on empty directories. For a cluster that is new, give 0s.
 
 TIME must cover every lease of the old cluster: the longest TTL in use, minus the
 time since its last node stopped. A shorter one lets a key have two holders.

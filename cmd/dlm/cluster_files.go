@@ -148,6 +148,8 @@ Keep DIR private. The other commands that take DIR need it.`,
 			}
 			s.comment("Then take a lock:")
 			s.as(clusterdir.Admin, "run", "hello", "--", "echo", "locked")
+			s.comment("Nodes that first start more than %v minutes from now pause their grants; `dlm cluster shorten-pause 0s` ends that.",
+				clusterdir.NewClusterWindow.Minutes())
 			s.comment("Keep %s private: it has the CA's key and the admin token.", s.dir)
 		})
 	}

@@ -3,6 +3,7 @@ package daemon
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 
 	"connectrpc.com/connect"
@@ -32,7 +33,7 @@ func (clusterService) Classify(err error) error {
 	case errors.Is(err, raftlock.ErrCapacity):
 		return apiconv.Tag(err, apiconv.ErrQuotaExceeded)
 	case errors.Is(err, raftlock.ErrRestoring):
-		return apiconv.Tag(err, apiconv.ErrGrantsPaused)
+		return apiconv.Tag(fmt.Errorf("%w; %s", err, endPauseAdvice), apiconv.ErrGrantsPaused)
 	}
 	return err
 }

@@ -42,6 +42,8 @@ type Config struct {
 	insecureListen             bool
 	peerCert, peerKey, peerCA  string
 	peerName, restoreFile      string
+	newCluster                 string
+	pauseIfEmpty               bool
 	overrides                  Overrides
 	logLevel, logFormat        string
 	auditLog                   string
@@ -55,6 +57,8 @@ type Config struct {
 	dataBesideConfig string    // identifies a data-dir under config-relative-paths, wherever it leads
 	confined         bool      // by loopback-fallback
 	location         *location // nil if the data is at an absolute path or on a server
+	permit           *permit   // nil if the settings have none
+	whyPaused        string    // why there is no valid permit, or ""
 	store            *dlmurl.Store
 	journal          *history.Location // nil if it is off
 	noJournal        error             // why the default journal is off
@@ -75,6 +79,8 @@ func NewConfig() *Config {
 	f.StringVar(&c.storeURL, "store", "", "serve this Redis, PostgreSQL, MySQL, Kubernetes or SQLite `URL` instead of Raft")
 	c.defineRaftFlags(c.raftFlags)
 	f.AddFlagSet(c.raftFlags)
+	// This is not among raftFlags, because the container image sets it with --store too.
+	f.BoolVar(&c.pauseIfEmpty, "pause-if-empty", false, "pause for max-ttl if all nodes' data is gone (default true with --new-cluster)")
 	f.StringVar(&c.journalURL, "journal", "", "`URL` of the lock history, or off (default a file in the data directory)")
 	c.defineSecurityFlags(f)
 	f.BoolVar(&c.loopbackFallback, "loopback-fallback", false, "without TLS and authentication, listen on loopback instead of failing")
@@ -101,6 +107,7 @@ func (c *Config) defineRaftFlags(f *pflag.FlagSet) {
 	f.StringVar(&c.raft.Advertise, "peer-advertise", "", "`address` that other nodes dial (default --peer-listen)")
 	f.StringSliceVar(&c.raft.Peers, "peers", nil, "peer `addresses` of the cluster to form or join")
 	f.BoolVar(&c.raft.AwaitAdd, "await-add", false, "as a new node, wait for dlm cluster add")
+	f.StringVar(&c.newCluster, "new-cluster", "", "skip --pause-if-empty for the first cluster: once, or until this `time`")
 	c.defineRestoreFlags(f)
 	f.DurationVar(&c.raft.HeartbeatTimeout, "heartbeat-timeout", 500*time.Millisecond, "leader silence that starts an election")
 	f.DurationVar(&c.livenessWindow, "liveness-window", 10*time.Second, "longest delay that a dead waiter causes")

@@ -124,6 +124,8 @@ func (d *daemon) openStore(ctx context.Context, ends *endReporter) (err error) {
 		return nil
 	}
 	d.raft.Logger, d.raft.Findings, d.raft.OnHoldEnd = d.api.Logger, d.findings, ends.report
+	d.raft.OnCluster = d.usePermit
+	d.notePause()
 	if d.journal != nil {
 		d.raft.Journal = d.raftJournal
 	}

@@ -18,6 +18,6 @@ func registerRaftMetrics(registry prometheus.Registerer, node *raftlock.Node) {
 	gauge("dlm_raft_applied_index", "The last log entry applied on this node.", func() float64 { return float64(node.Stats().Applied) })
 	gauge("dlm_raft_locks", "Locks held in the cluster.", func() float64 { return float64(node.Stats().Locks) })
 	gauge("dlm_raft_waiters", "Waiters in the cluster.", func() float64 { return float64(node.Stats().Waiters) })
-	gauge("dlm_raft_grants_paused_seconds", "Time until grants resume after a restore or a merge.",
+	gauge("dlm_raft_grants_paused_seconds", "Time until grants resume after a restore, a merge or the loss of all data.",
 		func() float64 { return node.Stats().GrantsPaused.Seconds() })
 }

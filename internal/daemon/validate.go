@@ -132,7 +132,7 @@ func (c *Config) loadRaft(env dlmurl.Env) (errs []error) {
 	errs = append(errs, c.loadDataDir(env))
 	c.raft.Peers = apiconv.Map(c.raft.Peers, strings.TrimSpace)
 	errs = append(errs, c.loadPeerTLS(), c.checkPorts(), c.checkOutput("data-dir", c.raft.Dir, true))
-	errs = append(errs, c.loadRestore())
+	errs = append(errs, c.loadRestore(), c.loadPermit(env))
 	if err := c.raft.Validate(); err != nil {
 		errs = append(errs, raftProblems(err)...)
 	}

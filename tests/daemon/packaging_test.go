@@ -50,11 +50,13 @@ func TestDockerfileDefaultCommand(t *testing.T) {
 	if addr := p.stderr.Await(t, `msg=serving addr=(\S+)`); addr != "127.0.0.1"+port {
 		t.Fatalf("without credentials it listens on %s", addr)
 	}
-	cli(t, "dlm://127.0.0.1"+port+"?timeout=30s")("run", "k", "--", "true").wait(0)
+	client := cli(t, "dlm://127.0.0.1"+port+"?timeout=30s")
+	endPause(client) // the image cannot tell a new volume from the successor of a lost one
 	p.signal(syscall.SIGTERM).wait(0, "listening only on loopback", "dir="+volume+"/raft")
 
 	check := append(command, "--check")
 	run([]string{"DLM_SERVE_INSECURE_LISTEN=true"}, check...).wait(0, "listen: "+port)
+	run(nil, append(check, "--store", "sqlite://"+volume+"/locks.db")...).wait(0)
 	run([]string{"DLM_SERVE_CLIENTS_FILE=" + daemontest.File(t, daemontest.Client("a"))}, check...).wait(78, "beyond loopback")
 }
 
@@ -124,7 +126,9 @@ func startService(t *testing.T, settings string) *service {
 	go func() { _, _ = io.Copy(&s.states, socket) }() // ends with the socket
 	config := strings.NewReplacer("127.0.0.1:7420", s.addr, "/var/lib/dlm", dir).Replace(packaged(t, "dlm.yaml"))
 	command := directive(t, packaged(t, "dlm.service"), "ExecStart=/usr/bin/dlm ")
-	args := strings.Fields(strings.Replace(command, "/etc/dlm/dlm.yaml", daemontest.File(t, config+settings), 1))
+	file := filepath.Join(t.TempDir(), "dlm.yaml")
+	must(t, os.WriteFile(file, []byte(config+settings), 0o600))
+	args := strings.Fields(strings.Replace(command, "/etc/dlm/dlm.yaml", file, 1))
 	s.process = spawn(t, []string{"NOTIFY_SOCKET=" + dir + "/notify"}, dlmPath, append(args, servers.DLMSlowCommits)...)
 	return s
 }

@@ -29,6 +29,11 @@ func (l Lifetimes) node() time.Duration { return cmp.Or(l.Node, DefaultNodeLifet
 
 func (l Lifetimes) ca() time.Duration { return cmp.Or(l.CA, DefaultCALifetime) }
 
+// NewClusterWindow is the time after [Dir.Init] in which the nodes can create their
+// cluster without a pause. It is short because a copy of the files that has never been
+// used, or that a node cannot mark as used, stays valid until then.
+const NewClusterWindow = time.Hour
+
 const configTemplate = `# Settings of one node. The keys are the flags of dlm serve: see dlm serve --help.
 
 # Relative paths in this file start at its directory, so the directory can be copied.
@@ -43,7 +48,11 @@ tls-cert: server.crt
 tls-key: server.key
 clients-file: clients.yaml
 
-# A restore from a backup pauses grants for this long. Give all nodes the same value.
+# If all nodes start on empty data directories, they may have lost locks that are still
+# held, so grants pause for max-ttl. Only their first start before this time does not.
+new-cluster: %s
+
+# That pause lasts this long, as does the one after a restore. Give all nodes the same value.
 # max-ttl: 24h
 `
 
@@ -89,9 +98,12 @@ func (e *edit) init(lifetimes Lifetimes) error {
 	bundle := certs.Encode(ca.cert)
 	e.create(bundleFile, bundle)
 	clients := clientsHeader + e.newClient(Client{Name: Admin, Permissions: access.AllPermissions()})
+	// The time also identifies these files, so it has more digits than a deadline needs.
+	newUntil := time.Now().Add(NewClusterWindow).UTC().Format("2006-01-02T15:04:05.000000Z")
 	for _, n := range e.Nodes {
 		settings := e.identitySettings(n).text() + e.addressSettings(n).text() + e.peerSettings().text()
-		if err := e.createNode(n, ca, lifetimes, fmt.Appendf(nil, configTemplate, settings), bundle, []byte(clients)); err != nil {
+		config := fmt.Appendf(nil, configTemplate, settings, newUntil)
+		if err := e.createNode(n, ca, lifetimes, config, bundle, []byte(clients)); err != nil {
 			return err
 		}
 	}

@@ -80,6 +80,9 @@ func (m Moment) inheritedPause() time.Duration {
 		return 0
 	}
 	var pause time.Duration
+	if m.PauseIfEmpty {
+		pause = m.Limits.TTL
+	}
 	for addr, maxTTL := range m.Record.Met {
 		if addr == anyPeer || m.lists(addr) {
 			pause = max(pause, maxTTL)

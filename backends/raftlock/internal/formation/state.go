@@ -35,8 +35,10 @@ type Settings struct {
 	AwaitAdd bool
 	// Restore is the origin that the operator has given for a new cluster, or zero.
 	Restore Origin
-	Limits  state.Limits
-	Timing  engine.Timing
+	// PauseIfEmpty says that the node may have had a cluster that it has no record of.
+	PauseIfEmpty bool
+	Limits       state.Limits
+	Timing       engine.Timing
 }
 
 // Standalone reports whether the node expects no other node.
