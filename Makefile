@@ -29,6 +29,7 @@ FAULT ?= mixed
 SEED ?= 1
 DURATION ?= 10m
 HISTORY ?=
+REPO ?= .
 
 .PHONY: help
 help: ## list the targets
@@ -88,8 +89,17 @@ compat: servers client-tools ## compare the API and the stored formats with the 
 	scripts/compat.sh
 
 .PHONY: install-check
-install-check: ## install HEAD as a user would: go install, go get, the deb, pip and npm
+install-check: ## install HEAD and a release of it as a user would: go install, go get, the deb, pip and npm
 	scripts/install-check.sh
+
+.PHONY: release
+release: ## make the commit and tags of a release, pushing nothing; VERSION=v0.2.0 REPO=.
+	@GOWORK=off go -C tools build -o '$(bin)/' ./release
+	@'$(bin)/release' tag . '$(REPO)' '$(VERSION)'
+
+.PHONY: test-oldest
+test-oldest: servers ## a module's tests with the oldest clients that a release allows; B=etcd|consul|…
+	scripts/test-oldest.sh $(B)
 
 .PHONY: dist
 dist: ## write archives, packages, the clients and checksums to dist/; PLATFORMS='linux/amd64 …'

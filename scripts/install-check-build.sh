@@ -1,0 +1,114 @@
+#!/usr/bin/env bash
+# The first half of install-check.sh: installs into the absolute, empty directory $1.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+root=$PWD work=$1
+module=github.com/go-dlm/dlm
+rev=$(git rev-parse HEAD)
+# The build cache keys a dependency by its version and contents. With a constant version,
+# it keeps the packages that have not changed since the last run.
+version=v0.99.0
+
+step() { echo "== $* (${SECONDS}s)"; }
+
+fail() {
+	echo "install-check: $*" >&2
+	exit 1
+}
+
+mkdir -p "$work"
+[[ -z $(ls -A "$work") ]] || fail "$work is not empty"
+cd "$work"
+echo "$version" >version
+echo "${VERSION:-$(git -C "$root" describe --tags --match 'v[0-9]*' --exact-match 2>/dev/null || echo "${rev:0:12}")}" >deb-version
+
+# These match dist.sh, so that all builds share their compiled dependencies.
+export CGO_ENABLED=0 GOWORK=off GOFLAGS="${GOFLAGS:-} -buildvcs=false -trimpath"
+strip='-ldflags=-s -w' # halves the time of a link
+
+step a release, in a local repository
+git init -q --initial-branch main repo
+git -C repo pull -q --no-tags --update-shallow "$root" "$rev"
+git -C repo config user.name install-check
+git -C repo config user.email install-check@example.com
+go -C "$root/tools" build -o "$root/bin/" ./release
+"$root/bin/release" tag repo repo $version >/dev/null
+git -c advice.detachedHead=false clone -q --branch $version repo release
+
+step the packages of make dist
+"$root/scripts/dist.sh" dist "linux/$(go env GOHOSTARCH)"
+(cd dist && sha256sum --check --quiet checksums.txt)
+dpkg-deb --extract dist/*.deb deb
+for file in share/man/man1/dlm.1.gz share/man/man1/dlm-run.1.gz share/bash-completion/completions/dlm lib/systemd/system/dlm.service; do
+	[[ -s deb/usr/$file ]] || fail "the deb lacks /usr/$file"
+done
+"$root/scripts/install-check-clients.sh" "$work" "git+file://$work/repo" "$rev"
+
+cp -R "$root/scripts/testdata/service" .
+go -C service mod tidy -diff
+
+# link_except FROM TO NAME... links all entries of FROM into TO, except the named ones.
+link_except() {
+	local entry
+	mkdir -p "$2"
+	for entry in "$1"/*; do
+		[[ ! -e $entry || " ${*:3} " == *" ${entry##*/} "* ]] || ln -s "$entry" "$2"
+	done
+}
+
+# The user's module cache must never see this release: the next run has other contents
+# under the same version. A private cache borrows everything else from it.
+shared=$(go env GOMODCACHE)
+export GOMODCACHE=$work/modules
+trap 'chmod -R u+w "$GOMODCACHE"; rm -rf "$GOMODCACHE"' EXIT
+link_except "$shared" "$GOMODCACHE" cache github.com
+link_except "$shared/github.com" "$GOMODCACHE/github.com" go-dlm
+link_except "$shared/cache/download" "$GOMODCACHE/cache/download" github.com
+link_except "$shared/cache/download/github.com" "$GOMODCACHE/cache/download/github.com" go-dlm
+
+export GONOPROXY=github.com/go-dlm GONOSUMDB=github.com/go-dlm,$(go env GONOSUMDB)
+export GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=url.file://$work/repo.insteadOf GIT_CONFIG_VALUE_0=https://$module
+
+# quietly hides the list of downloads, unless the command fails.
+quietly() { "$@" 2>"$work/stderr" || fail "$* failed:"$'\n'"$(cat "$work/stderr")"; }
+
+step go install, from the release
+GOBIN=$work/bin quietly go install "$strip" "$module/cmd/dlm@$version"
+
+step each module of the release alone
+[[ $(go -C release list -m all) == "$module" ]] || fail "the root module has requirements"
+mapfile -t dirs < <(git -C repo tag --list "*/$version" | sed "s|/$version\$||")
+for dir in . "${dirs[@]}"; do
+	quietly go -C "release/$dir" mod tidy -diff # also verifies the checksums
+	quietly go -C "release/$dir" list -export -test ./... >/dev/null
+done
+
+step a service on older versions of client-go and OpenTelemetry adds the release
+watched() { go -C service list -m k8s.io/client-go k8s.io/apimachinery go.opentelemetry.io/otel{,/sdk,/trace}; }
+before=$(watched)
+check_versions() { [[ $(watched) == "$before" ]] || fail "$1 changed"$'\n'"$before"$'\n'"to"$'\n'"$(watched)"; }
+cp "$root/scripts/testdata/service-patch/dlm.go" service
+quietly go -C service get "$module/backends/redislock@$version"
+quietly go -C service mod tidy
+check_versions "adding four modules"
+go -C service build "$strip" -o "$work/bin/service" .
+libraries=()
+for dir in "${dirs[@]}"; do
+	[[ $dir =~ ^(cmd|examples|internal) ]] || libraries+=("$module/$dir@$version")
+done
+quietly go -C service get "${libraries[@]}"
+check_versions "adding every library"
+
+step "go get of the commit, and the README's example"
+mkdir app
+awk '/^```go$/ { inside = 1; next } inside && /^```/ { exit } inside' "$root/README.md" >app/main.go
+quietly go -C app mod init example.com/app
+quietly go -C app get "$module/backends/sqlitelock@$rev"
+go -C app build "$strip" -o "$work/bin/app" .
+
+# The deb has the same packages and dependencies. A new commit has a new version, so a
+# real installation would compile them all again.
+step go install of the commit, without compiling
+GOBIN=$work/bin-commit quietly go install -n "$module/cmd/dlm@$rev"
+grep -q "mod.*$module.*-${rev:0:12}" stderr || fail "go install of $rev would not record that version"
+step built
