@@ -17,7 +17,7 @@ import (
 
 // The tests release a small product from a local repository. Its only third-party
 // module, example.com/client, comes from a proxy in a directory.
-const product = "example.com/product.git"
+const product = "github.com/go-dlm/fixture"
 
 var productLayout = layout{
 	libraries: []string{"backend", "adapter"},
@@ -33,7 +33,8 @@ var productFiles = map[string]string{
 	"core.go":                   "package core",
 	"core_test.go":              `package core; import _ "example.com/client"`,
 	"example_test.go":           `package core_test; import _ "` + product + `"`,
-	"example_backend_test.go":   `package core_test; import _ "` + product + `/backend"`,
+	"adapter/example_test.go":   `package adapter_test; import _ "` + product + `/backend"`,
+	"adapter/example_b_test.go": "package adapter_test",
 	"tests/server.go":           `package tests; import _ "example.com/unknown"`,
 	"internal/shared/shared.go": "package shared",
 	"adapter/adapter.go":        `package adapter; import (_ "example.com/client"; _ "` + product + `")`,
@@ -100,7 +101,7 @@ func setUp(t *testing.T, changes map[string]string) (source, repo string) {
 	t.Helper()
 	repo = t.TempDir()
 	config := writeFiles(t, t.TempDir(), map[string]string{
-		"git": "[user]\nname = test\nemail = test@example.com\n[url \"file://" + repo + "\"]\ninsteadOf = https://example.com/product\n",
+		"git": "[user]\nname = test\nemail = test@example.com\n[url \"file://" + repo + "\"]\ninsteadOf = https://" + product + "\n",
 	})
 	for name, value := range map[string]string{
 		"GIT_CONFIG_GLOBAL": filepath.Join(config, "git"), "GIT_ALLOW_PROTOCOL": "file",

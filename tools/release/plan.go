@@ -149,18 +149,27 @@ func (p *plan) provider(importPath string) string {
 }
 
 // omittedTests lists the test files that a release leaves out. The imports of a test
-// would become requirements of its module, and raise the versions of users. Examples
-// that add no requirement stay, for the documentation.
+// would become requirements of its module, and raise the versions of users. A package's
+// examples stay, for the documentation, unless one of them adds a requirement.
 func (p *plan) omittedTests() (names []string) {
+	losesExamples := make(map[string]bool)
 	for _, file := range p.files {
-		dir := p.moduleOf(file.dir())
-		addsRequirement := slices.ContainsFunc(file.imports, func(imported string) bool {
-			provider := p.provider(imported)
-			return provider != p.pathOf(dir) && !p.imported[dir][provider]
-		})
-		if file.isTest() && (!file.isExample() || addsRequirement) {
+		if file.isExample() && p.addsRequirement(file) {
+			losesExamples[file.dir()] = true
+		}
+	}
+	for _, file := range p.files {
+		if file.isTest() && (!file.isExample() || losesExamples[file.dir()]) {
 			names = append(names, file.name)
 		}
 	}
 	return names
+}
+
+func (p *plan) addsRequirement(test sourceFile) bool {
+	dir := p.moduleOf(test.dir())
+	return slices.ContainsFunc(test.imports, func(imported string) bool {
+		provider := p.provider(imported)
+		return provider != p.pathOf(dir) && !p.imported[dir][provider]
+	})
 }
