@@ -3,7 +3,6 @@ package etcdlock
 import (
 	"context"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
@@ -57,7 +56,7 @@ func (a refreshingAuth) Authenticate(ctx context.Context, name, password string)
 	}
 	auth := a.Auth
 	if conn, ok := ctx.Value(authVia{}).(grpc.ClientConnInterface); ok {
-		auth = clientv3.NewAuthFromAuthClient(pb.NewAuthClient(conn), a.client)
+		auth = clientv3.NewAuthFromAuthClient(stub{conn: conn}, a.client)
 	}
 	return auth.Authenticate(context.WithValue(ctx, authenticating{}, true), name, password)
 }

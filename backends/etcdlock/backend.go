@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/go-dlm/dlm"
@@ -31,7 +30,7 @@ type Backend struct {
 	tasks  *task.Group
 
 	transport *transport
-	leases    pb.LeaseClient
+	leases    stub
 
 	// Releases and the moves of renewals never queue behind acquisitions. A full
 	// database also refuses only puts.
@@ -101,7 +100,7 @@ func newBackend(client *clientv3.Client, opts Options) *Backend {
 		checked: make(map[string]int64), listeners: make(map[string]*listener),
 	}
 	b.transport = newTransport(client, b.tasks, opts.Prefix+sessionSection+"probe")
-	b.leases = pb.NewLeaseClient(b.transport)
+	b.leases = stub{conn: b.transport}
 	b.failover = &failoverDetector{tasks: b.tasks, poll: b.pollTerm}
 	b.puts, b.moves, b.deletes = newSender(b.commit), newSender(b.commit), newSender(b.commit)
 	b.sessions = b.newSessionPool()

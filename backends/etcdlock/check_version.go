@@ -19,7 +19,7 @@ func (b *Backend) checkVersion(ctx context.Context) error {
 		return nil
 	}
 	b.transport.reconnect(ctx)
-	resp, err := pb.NewMaintenanceClient(b.transport).Status(ctx, &pb.StatusRequest{})
+	resp, err := stub{conn: b.transport}.Status(ctx, &pb.StatusRequest{})
 	switch err = b.classifyFirst(ctx, err); {
 	case hasProblem(err, ProblemPermission):
 		return nil // some versions reserve Status for the root role

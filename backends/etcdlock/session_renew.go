@@ -70,7 +70,7 @@ func takeStream(ctx context.Context, conn *connection, s *session) (*keepAliveSt
 	}
 	life, cancel := context.WithCancel(clientv3.WithRequireLeader(s.Context()))
 	defer context.AfterFunc(ctx, cancel)()
-	stream, err := pb.NewLeaseClient(conn).LeaseKeepAlive(life)
+	stream, err := stub{conn: conn}.LeaseKeepAlive(life)
 	if err != nil {
 		cancel()
 		return nil, err

@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -35,10 +34,7 @@ const maxSends = 8
 var waitForReady = grpc.WaitForReady(true)
 
 // repeatable lists the methods that can be sent again after an unknown outcome.
-var repeatable = []string{
-	pb.KV_Range_FullMethodName, pb.Auth_Authenticate_FullMethodName,
-	pb.Lease_LeaseGrant_FullMethodName, pb.Lease_LeaseRevoke_FullMethodName, pb.Lease_LeaseTimeToLive_FullMethodName,
-}
+var repeatable = []string{methodRange, methodAuthenticate, methodLeaseGrant, methodLeaseRevoke, methodLeaseTimeToLive}
 
 // transport is the [grpc.ClientConnInterface] for a backend's requests. It uses the
 // client's connection, or a spare one if that has stopped responding.
@@ -63,7 +59,7 @@ type transport struct {
 
 func newTransport(client *clientv3.Client, tasks *task.Group, probed string) *transport {
 	t := &transport{client: client, tasks: tasks, probed: probed, checkPause: silentAfter}
-	t.stockKV = clientv3.NewKVFromKVClient(pb.NewKVClient(t), client)
+	t.stockKV = clientv3.NewKVFromKVClient(stub{conn: t}, client)
 	t.conn = t.newConnection(client.ActiveConnection())
 	t.comparisons, t.voterSearches = sharedread.New(tasks, t.compareEndpoints), sharedread.New(tasks, t.findVoter)
 	return t

@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/go-dlm/dlm/driver"
@@ -72,7 +71,7 @@ func (b *Backend) listen(ctx context.Context, manager string, handle func(driver
 	defer context.AfterFunc(b.tasks.Context(), func() { fail(driver.ErrClosed) })()
 	conn := b.transport.current()
 	defer context.AfterFunc(conn.inUse, func() { fail(errReplaced) })()
-	stream := &singleStream{client: pb.NewWatchClient(conn), fail: fail}
+	stream := &singleStream{client: stub{conn: conn}, fail: fail}
 	watcher := clientv3.NewWatchFromWatchClient(stream, b.client)
 
 	var hub events.Hub // one per call, because each has its own stream and fails alone
