@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 // maxDeletions bounds queue.deletions.
@@ -46,9 +46,9 @@ func (q *queue) load(list []ticket, upTo int64) bool {
 
 // apply applies a watch event. It returns the create revision of the ticket that
 // the event deleted, or 0.
-func (q *queue) apply(event *mvccpb.Event) int64 {
+func (q *queue) apply(event *clientv3.Event) int64 {
 	name, rev := string(event.Kv.Key), event.Kv.ModRevision
-	if event.Type != mvccpb.Event_DELETE || rev <= q.upTo {
+	if event.Type != clientv3.EventTypeDelete || rev <= q.upTo {
 		return 0 // names are reused: an older event is about an earlier ticket
 	}
 	q.recordDeletion(name, rev)

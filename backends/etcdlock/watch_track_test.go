@@ -80,7 +80,7 @@ func watchCreated(rev int64) *clientv3.WatchResponse {
 func deletion(rev int64, names ...string) *clientv3.WatchResponse {
 	r := &clientv3.WatchResponse{}
 	for _, name := range names {
-		r.Events = append(r.Events, &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: &mvccpb.KeyValue{Key: []byte(name), ModRevision: rev}})
+		r.Events = append(r.Events, &clientv3.Event{Type: clientv3.EventTypeDelete, Kv: &mvccpb.KeyValue{Key: []byte(name), ModRevision: rev}})
 	}
 	return r
 }
@@ -95,7 +95,7 @@ func wantEvents(t *testing.T, l *offline, want ...driver.EventKind) {
 
 func TestEventsAreVerified(t *testing.T) {
 	put := deletion(60, "b")
-	put.Events[0].Type = mvccpb.Event_PUT
+	put.Events[0].Type = clientv3.EventTypePut
 	for name, r := range map[string]*clientv3.WatchResponse{
 		"another key":                     deletion(60, "other"),
 		"earlier ticket of the same name": deletion(15, "b"),
