@@ -2,6 +2,7 @@ package etcdlock
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -74,7 +75,10 @@ func queued(t *testing.T, limit int, ahead ...string) (*offline, *trackedLock, *
 }
 
 func watchCreated(rev int64) *clientv3.WatchResponse {
-	return &clientv3.WatchResponse{Created: true, Header: &pb.ResponseHeader{Revision: rev}}
+	r := &clientv3.WatchResponse{Created: true}
+	_ = json.Unmarshal([]byte(`{"Header": {}}`), r) // a pointer in client 3.7, and a struct in 3.6
+	r.Header.Revision = rev
+	return r
 }
 
 func deletion(rev int64, names ...string) *clientv3.WatchResponse {

@@ -10,6 +10,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/go-dlm/dlm/backends/etcdlock"
 	"github.com/go-dlm/dlm/driver"
@@ -23,10 +24,12 @@ func (r *fixture) expireTokens() {
 	r.Until("tokens expire", func() bool {
 		resp, err := r.admin.Authenticate(r.Ctx(), "app", "secret")
 		r.Must(err)
-		client := connect(r, r.members, nil, func(cfg *clientv3.Config) { cfg.Token = resp.Token })
+		client := connect(r, r.members, nil)
+		withToken := metadata.AppendToOutgoingContext(r.Ctx(), rpctypes.TokenFieldNameGRPC, resp.Token)
 		idle += time.Second
 		time.Sleep(idle)
-		return errors.Is(errOf(client.Get(r.Ctx(), r.prefix)), rpctypes.ErrInvalidAuthToken)
+		_, err = client.Get(withToken, r.prefix)
+		return errors.Is(err, rpctypes.ErrInvalidAuthToken)
 	})
 }
 
