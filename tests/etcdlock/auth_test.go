@@ -8,8 +8,11 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 
 	"github.com/go-dlm/dlm/backends/etcdlock"
@@ -20,16 +23,19 @@ import (
 // expireTokens waits until all tokens issued so far have expired. Using a token
 // extends it, so each attempt leaves a newer one unused for longer.
 func (r *fixture) expireTokens() {
+	// etcd's client would repeat the refused request.
+	conn, err := grpc.NewClient(servers.EtcdAddrs(r.members)[0], grpc.WithTransportCredentials(insecure.NewCredentials()))
+	r.Must(err)
+	defer conn.Close()
 	idle := 5 * time.Second
 	r.Until("tokens expire", func() bool {
 		resp, err := r.admin.Authenticate(r.Ctx(), "app", "secret")
 		r.Must(err)
-		client := connect(r, r.members, nil)
 		withToken := metadata.AppendToOutgoingContext(r.Ctx(), rpctypes.TokenFieldNameGRPC, resp.Token)
 		idle += time.Second
 		time.Sleep(idle)
-		_, err = client.Get(withToken, r.prefix)
-		return errors.Is(err, rpctypes.ErrInvalidAuthToken)
+		_, err = pb.NewKVClient(conn).Range(withToken, &pb.RangeRequest{Key: []byte(r.prefix)})
+		return errors.Is(rpctypes.Error(err), rpctypes.ErrInvalidAuthToken)
 	})
 }
 
