@@ -28,12 +28,13 @@ strip='-ldflags=-s -w' # halves the time of a link
 
 step a release, in a local repository
 git init -q --initial-branch main repo
-git -C repo pull -q --no-tags --update-shallow "$root" "$rev"
+git -C repo fetch -q --no-tags --update-shallow "$root" "$rev"
+git -C repo reset -q --hard "$rev"
 git -C repo config user.name install-check
 git -C repo config user.email install-check@example.com
 go -C "$root/tools" build -o "$root/bin/" ./release
 "$root/bin/release" tag repo repo $version >/dev/null
-git -c advice.detachedHead=false clone -q --branch $version repo release
+git -C repo archive --prefix release/ $version | tar -x
 
 step the packages of make dist
 "$root/scripts/dist.sh" dist "linux/$(go env GOHOSTARCH)"

@@ -52,7 +52,7 @@ check_command $dlm "$(cat deb-version)"
 
 echo "== the README's example and the service"
 take_turns bin/app
-take_turns bin/service
+LOCK_STORE=sqlite://$work/service.db take_turns bin/service
 
 echo "== the clients"
 : >serve.log

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"os"
 	"time"
 
 	"github.com/go-dlm/dlm"
@@ -18,7 +19,7 @@ func init() { useDLM = takeTurn }
 // takeTurn uses SQLite, which needs no server.
 func takeTurn() error {
 	ctx := context.Background()
-	m, err := dlmurl.Open(ctx, "sqlite://locks.db", &dlm.LockConfig{Observer: oteldlm.New(nil)})
+	m, err := dlmurl.Open(ctx, os.Getenv("LOCK_STORE"), &dlm.LockConfig{Observer: oteldlm.New(nil)})
 	if err != nil {
 		return err
 	}
