@@ -1,6 +1,6 @@
 // Command release turns the commit at HEAD into a release, in which each package
 // with a third-party dependency belongs to a module of its own. See
-// docs/adr/0027-release-modules.md.
+// docs/adr/0026-release-modules.md.
 //
 // Usage:
 //
