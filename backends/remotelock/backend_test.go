@@ -138,11 +138,12 @@ func TestLargestBatchesFit(t *testing.T) {
 // fakeNode returns fixed results for every batch.
 type fakeNode struct {
 	dlmv1connect.DriverServiceClient
+	cluster string
 	results []*dlmv1.StepResult
 }
 
 func (n fakeNode) Batch(context.Context, *dlmv1.BatchRequest) (*dlmv1.BatchResponse, error) {
-	return &dlmv1.BatchResponse{Results: n.results}, nil
+	return &dlmv1.BatchResponse{ClusterId: n.cluster, Results: n.results}, nil
 }
 
 func TestMalformedResponseIsNoGrant(t *testing.T) {
@@ -168,7 +169,7 @@ func TestChoose(t *testing.T) {
 			t.Errorf("avoiding %q: chose %+v, %v", avoid, n, err)
 		}
 	}
-	_, err := choose(append(probes, up("stranger", "d", true, true)), "")
+	_, err := choose(append(probes[:3], up("stranger", "d", true, true)), "")
 	daemontest.WantError(t, err, driver.ErrInvalid, "isolated and stranger belong to different clusters")
 }
 

@@ -164,7 +164,8 @@ func (r batchRequest) roundTrip(ctx context.Context, n *node) batchResponse {
 	res, err := n.steps.Batch(ctx, req)
 	if err == nil && len(res.Results) != len(r.steps) {
 		err = errMalformed
-	} else if err == nil {
+	} else if err == nil && slices.ContainsFunc(res.Results, wasServed) {
+		n.advice.Store(nil)
 		err = nodes.pinCluster(res.ClusterId)
 	}
 	if err != nil {
@@ -176,9 +177,16 @@ func (r batchRequest) roundTrip(ctx context.Context, n *node) batchResponse {
 	nodes.noteResponse(n, time.Since(sent))
 	n.clocks.observe(res.Now)
 	for _, result := range res.Results {
+		n.advise(result.Error)
 		n.noteError(apiconv.DecodeError(result.Error))
 	}
 	return batchResponse{results: res.Results}
+}
+
+// wasServed reports whether a result comes from the node's cluster. If the node could
+// not serve, it does not matter which cluster that is, and its own error says more.
+func wasServed(result *dlmv1.StepResult) bool {
+	return result.GetError().GetReason() != dlmv1.Reason_REASON_UNAVAILABLE
 }
 
 // callersTimeout returns how long the last caller waits.

@@ -23,7 +23,8 @@ func (b *Backend) ClusterOrNodes(ctx context.Context, f func(dlmv1connect.Cluste
 	}
 	probes := b.nodes.probeAll(ctx, b.nodes.patience(), b.nodes.patience())
 	defer closeExcept(probes, nil)
-	if err := checkOneCluster(probes); err != nil {
+	probes, err = keepOneCluster(probes)
+	if err != nil {
 		return err
 	}
 	errs := make([]error, len(probes))

@@ -34,6 +34,7 @@ func (b *Backend) rpcError(ctx context.Context, n *node, err error) error {
 		return b.nodes.explainTimeout(n, err)
 	}
 	if detail := apiconv.Detail(err); detail != nil {
+		n.advise(detail)
 		err = apiconv.DecodeError(detail)
 		n.noteError(err)
 		return err

@@ -35,7 +35,7 @@ type selector struct {
 	mu        sync.Mutex
 	node      *node
 	selecting *selection
-	clusterID string        // of the first cluster used
+	clusterID string        // of the first node that was available or served a request; it never changes
 	latency   lease.Latency // of responses, on a clock that starts at created
 }
 
@@ -143,13 +143,16 @@ func (s *selector) findSuccessor(ctx context.Context, previous *node) (*node, er
 	if previous != nil {
 		avoid = previous.addr
 	}
-	if previous == nil || previous.info.ClusterId == "" && !previous.info.Available {
+	if previous == nil || !s.pinned() && !previous.info.Available {
 		probes = s.probeAll(ctx, s.dialTimeout(), selectionGrace)
 	} else {
 		probes = s.probeInTurn(ctx, avoid)
 	}
 	n, err := choose(apiconv.Map(probes, s.rejectForeign), avoid)
 	closeExcept(probes, n)
+	if advice := explainLostMajority(probes); n != nil && advice != "" {
+		n.advice.Store(&advice)
+	}
 	return n, err
 }
 
@@ -190,36 +193,16 @@ func (s *selector) adopt(n *node) {
 			n.clocks.inherit(&previous.clocks)
 		}
 	}
-	s.clusterID = cmp.Or(s.clusterID, n.info.ClusterId)
+	// A node that cannot serve may be the only one of its cluster, so it binds nobody.
+	if n.info.Available {
+		s.clusterID = cmp.Or(s.clusterID, n.info.ClusterId)
+	}
 	s.latency.Record(n.greeting, time.Since(s.created))
 	s.node, n.since = n, time.Now()
 	n.current, n.retire = context.WithCancel(s.tasks.Context())
 	if !s.tasks.Go(func() { s.closeWhenRetired(n) }) {
 		n.conn.Close()
 	}
-}
-
-var errForeignCluster = errors.New("the node is not in the cluster that this client has used; if that was replaced, restart the client")
-
-// rejectForeign excludes a node that does not know this backend's locks.
-func (s *selector) rejectForeign(p probe) probe {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if p.err == nil && s.clusterID != "" && p.node.info.ClusterId != s.clusterID {
-		return probe{addr: p.addr, err: errForeignCluster}
-	}
-	return p
-}
-
-// pinCluster checks the cluster of a response. The node may have had none when
-// it was selected.
-func (s *selector) pinCluster(id string) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.clusterID = cmp.Or(s.clusterID, id); id != s.clusterID {
-		return errForeignCluster
-	}
-	return nil
 }
 
 // closeWhenRetired lets the batches in progress finish first. Other calls get some time

@@ -55,6 +55,9 @@ type node struct {
 	chain     atomic.Pointer[[]*x509.Certificate] // the server's, as verified
 	greeting  time.Duration                       // the round trip of the first request
 	pinging   atomic.Bool
+	// advice says why no node could serve when this one was selected. It is nil if
+	// the cause is unknown, and once the node has served a step.
+	advice atomic.Pointer[string]
 
 	mu      sync.Mutex
 	batches int  // in progress

@@ -91,14 +91,18 @@ func (s *selector) clearSuspicion(n *node, responses int) {
 	}
 }
 
-// explainTimeout names a silent node as the cause of a context's deadline.
+// explainTimeout names a lost majority or a silent node as the cause of a context's deadline.
 func (s *selector) explainTimeout(n *node, err error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !n.silent || !errors.Is(err, context.DeadlineExceeded) {
-		return err
+	switch advice := n.advice.Load(); {
+	case !errors.Is(err, context.DeadlineExceeded):
+	case advice != nil:
+		return &driver.UnreachableError{Err: fmt.Errorf("%w; %s", err, *advice)}
+	case n.silent:
+		return &driver.UnreachableError{Err: fmt.Errorf("no response from %s: %w", n.addr, err)}
 	}
-	return &driver.UnreachableError{Err: fmt.Errorf("no response from %s: %w", n.addr, err)}
+	return err
 }
 
 // watch pings the node while a call with this context is slow, until stop is called. It is

@@ -12,7 +12,6 @@ import (
 
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/apiconv"
-	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
 // probe is the result of connecting to one address.
@@ -27,7 +26,8 @@ type probe struct {
 func (s *selector) dialTimeout() time.Duration { return max(s.patience(), s.opts.minDialTimeout) }
 
 // probeAll connects to all addresses, and returns the results in order of
-// arrival. It waits at most grace after the first success.
+// arrival. It waits at most grace after the first success. If the results until then
+// are not conclusive, it waits for the others as long as for a request.
 func (s *selector) probeAll(ctx context.Context, timeout, grace time.Duration) []probe {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -49,12 +49,32 @@ func (s *selector) probeAll(ctx context.Context, timeout, grace time.Duration) [
 		close(results)
 	}()
 	var probes []probe
-	for p := range results {
-		if probes = append(probes, p); p.err == nil {
-			time.AfterFunc(grace, cancel)
+	var graceOver <-chan time.Time
+	for {
+		select {
+		case p, ok := <-results:
+			if !ok {
+				return probes
+			}
+			probes = append(probes, p)
+			if p.err == nil && graceOver == nil {
+				graceOver = time.After(grace)
+			}
+		case <-graceOver:
+			if conclusive(probes) {
+				cancel()
+			} else {
+				time.AfterFunc(s.patience()-grace, cancel)
+			}
 		}
 	}
-	return probes
+}
+
+// conclusive reports whether a node can serve, and none is in another cluster. If not,
+// the nodes that are yet to respond may be the majority, or the only ones with its data.
+func conclusive(probes []probe) bool {
+	available := slices.ContainsFunc(probes, func(p probe) bool { return p.node != nil && p.node.info.Available })
+	return available && checkOneCluster(probes) == nil
 }
 
 // probeInTurn connects to one address after the other, in random order and to avoid last,
@@ -147,7 +167,8 @@ func closeExcept(probes []probe, keep *node) {
 
 // choose returns the fastest node of the highest rank.
 func choose(probes []probe, avoid string) (*node, error) {
-	if err := checkOneCluster(probes); err != nil {
+	probes, err := keepOneCluster(probes)
+	if err != nil {
 		return nil, err
 	}
 	var best *node
@@ -170,27 +191,14 @@ func rank(n *node, avoid string) int {
 	switch failed := n.addr == avoid; {
 	case !n.info.Available && failed:
 		return 0
-	case !n.info.Available:
+	case !n.info.Available && n.info.ClusterId == "":
 		return 1
-	case failed:
+	case !n.info.Available:
 		return 2
-	case !n.info.Leader:
+	case failed:
 		return 3
+	case !n.info.Leader:
+		return 4
 	}
-	return 4
-}
-
-// checkOneCluster refuses endpoints that would each grant the same key.
-func checkOneCluster(probes []probe) error {
-	var first *node
-	for _, p := range probes {
-		if p.node == nil || p.node.info.ClusterId == "" {
-			continue
-		}
-		if first = cmp.Or(first, p.node); first.info.ClusterId != p.node.info.ClusterId {
-			return apiconv.NotApplied(storeerr.Refused(fmt.Errorf("%s and %s belong to different clusters; "+
-				"if they should be one, dlm cluster status on either alone says how to merge them", first.addr, p.addr)))
-		}
-	}
-	return nil
+	return 5
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
+	"github.com/go-dlm/dlm/internal/apiconv"
 )
 
 type (
@@ -70,8 +71,28 @@ func statusProblem(s *dlmv1.StatusResponse) string {
 		return printable(s.Problem)
 	case s.Problem != "":
 		return "no leader is known, and " + printable(s.Problem)
+	case len(s.Members) == 0:
+		return "the cluster has no leader: this node has not joined one; ask the other nodes"
 	}
-	return "the cluster has no leader"
+	return "the cluster has no leader" + missingMajority(s.Members)
+}
+
+// missingMajority says that too few voters are left for an election, or returns "".
+// A voter that has come back empty is another node, so it is missing too.
+func missingMajority(members []*dlmv1.Member) string {
+	var voters, missing int
+	for _, m := range members {
+		if m.Voter {
+			voters++
+		}
+		if m.Voter && !m.Reachable {
+			missing++
+		}
+	}
+	if voters-missing > voters/2 {
+		return ""
+	}
+	return fmt.Sprintf(": %d of %d voters are down, cut off or without their data. %s", missing, voters, apiconv.LostMajorityAdvice)
 }
 
 func memberRole(m *dlmv1.Member) string {

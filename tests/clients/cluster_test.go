@@ -132,3 +132,23 @@ func waiterMeetsNewCluster(s *scene) {
 		s.Errorf("the Go waiter failed only with its context: %v", err)
 	}
 }
+
+// rebuildAlone gives a member the data of a node that has run without peers.
+func rebuildAlone(t *testing.T, c *cluster) {
+	member, alone := c.nodes[0], servers.NewDLM(t)
+	member.Terminate()
+	must(t, os.RemoveAll(member.DataDir()))
+	alone.StartWith(dlmPath, "--data-dir", member.DataDir())
+	alone.WaitReady()
+	alone.Kill()
+	member.Start()
+	servers.Until(t, "the member responds", func() bool { return member.Status().NodeID != "" })
+}
+
+// newClientMeetsTwoClusters requires a new client to use the cluster of the majority.
+func newClientMeetsTwoClusters(s *scene) {
+	s.awaitFault()
+	key := s.key("k")
+	lock := s.open(s.url).hold(agent.Request{Key: key})
+	s.wantHolders(key, lock.token())
+}

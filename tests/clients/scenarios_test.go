@@ -35,6 +35,7 @@ var scenarios = []scenario{
 	{name: "stalled cluster", run: stalledCluster, idle: true},
 	{name: "throttled", run: throttled, idle: true},
 	{name: "new cluster", run: waiterMeetsNewCluster, idle: true, start: startSingleNode, fault: restartEmpty},
+	{name: "member of another cluster", run: newClientMeetsTwoClusters, start: startCluster, fault: rebuildAlone},
 	{name: "leader killed", run: surviveClusterFault, start: startCluster, fault: killLeader},
 	{name: "all nodes restarted", run: surviveClusterFault, start: startCluster, fault: restartAll},
 	{name: "silent node", run: surviveSilentNode},

@@ -32,3 +32,39 @@ func TestTokensRiseAfterAllVolumesArePutBack(t *testing.T) {
 	}
 	hosts[0].cli("release", kept).wait(0)
 }
+
+func TestClientsPassOverAMemberThatRanAlone(t *testing.T) {
+	t.Parallel()
+	hosts := newHosts(t, 3)
+	startHosts(hosts)
+	held := hosts[0].cli("acquire", "--ttl=1h", "held").wait(0)
+	hosts[2].stop().wipe().startAlone().stop().start(peersFlag(hosts...))
+	hosts[0].ready()
+	hosts[1].ready()
+	dlm := cli(t, hostsURL(hosts...))
+	dlm("run", "free", "--", "true").wait(0)
+	dlm("run", "--no-wait", "held", "--", "true").wait(75)
+	dlm("cluster", "status").wait(0)
+	dlm("release", held).wait(0)
+}
+
+func TestClientsNameALostMajority(t *testing.T) {
+	t.Parallel()
+	const runbook = "docs/runbooks/majority-lost.md"
+	hosts := newHosts(t, 3)
+	startHosts(hosts)
+	for _, h := range hosts {
+		h.kill()
+	}
+	hosts[0].wipe()
+	hosts[1].wipe()
+	for _, h := range hosts {
+		h.start(peersFlag(hosts...))
+	}
+	survivor, dlm := hosts[2], cli(t, hostsURL(hosts...))
+	run := dlm("--connect-timeout=5s", "run", "k", "--", "true")
+	for _, status := range []*process{dlm("cluster", "status"), survivor.cli("cluster", "status")} {
+		wantText(t, status.wait(69, "2 of 3 voters", runbook), "n1", "n2", "n3")
+	}
+	run.wait(69, "the cluster's data is on "+survivor.addr+", but not on", runbook)
+}

@@ -9,4 +9,11 @@ var volumeMutants = []mutant{
 		new:  "link == nil {",
 		pkg:  "./backends/raftlock", test: "^TestTokensRiseAfterVolumesArePutBack$/^one",
 	},
+	{
+		name: "volumes/silent-nodes-do-not-count",
+		file: "backends/remotelock/session_cluster.go",
+		old:  "if !inUnusedFamily(p, probes) {",
+		new:  "if p.node != nil {",
+		pkg:  "./backends/remotelock", test: "^TestConflictIsSettledByAMajorityOfAllAddresses$",
+	},
 }

@@ -175,9 +175,20 @@ async def test_first_call_skips_a_silent_node(w):
     assert w.log() == [(0.25, "b", "TryLock")]
 
 
+@pytest.mark.parametrize("stray", "abc")
 @virtual
-async def test_refuses_nodes_of_different_clusters(w):
-    w.clusters["c"] = "two"
+async def test_uses_the_cluster_of_the_majority(stray):
+    w = World()
+    w.clusters[stray] = "two"
+    await w.acquire()
+    assert [call.node != stray for call in w.calls] == [True]
+
+
+@pytest.mark.parametrize(("url", "down"), [("dlm://a,c", ""), ("dlm://a,b,c", "b"), ("dlm://a,b,c,d", "d")])
+@virtual
+async def test_refuses_different_clusters_without_a_majority(url, down):
+    w = World(url)
+    w.clusters["c"], w.faults = "two", {down: "refused"}
     with pytest.raises(dlm.InvalidError, match="different clusters"):
         await w.acquire()
     assert w.calls == []

@@ -103,12 +103,11 @@ async def test_dropped_survey_is_repeated_on_one_node(w):
 
 
 @virtual
-async def test_node_that_has_joined_another_cluster_is_refused(w):
+async def test_node_that_has_joined_another_cluster_is_passed_over(w):
     await holding(w)
     w.clusters["b"], w.faults = "two", {"a": "refused"}
-    with pytest.raises(dlm.InvalidError, match="different clusters"):
-        await w.acquire("other")
-    assert times(w) == ["a@0"]
+    await w.acquire("other")
+    assert times(w) == ["a@0", "c@0"]
 
 
 @virtual

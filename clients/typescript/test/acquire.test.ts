@@ -182,6 +182,22 @@ test("nodes of different clusters are refused", async () => {
   assert.deepEqual(world.calls("TryLock"), []);
 });
 
+for (const [url, works] of [
+  ["dlm://a,b,c", true],
+  ["dlm://a,b,c,d", false], // d is down
+] as const) {
+  test(`at ${url}, b and c are ${works ? "a" : "no"} majority against the cluster of a`, async () => {
+    const world = new World(url);
+    const info = (host: string): ReturnType<typeof ok> =>
+      ok({ properties: {}, available: true, leader: host === "a", clusterId: host === "a" ? "stray" : "one" });
+    world.script = ({ host, method }) => (host === "d" ? reset : method === "Info" ? info(host) : undefined);
+    const result = world.watch(world.client.lock("k"));
+    await world.clock.runTo(100);
+    assert.match(world.calls("TryLock").join(), works ? /^[bc]@0$/ : /^$/);
+    assert.equal(/different clusters/.test(String(result.error)), !works);
+  });
+}
+
 test("the client does not fail over to another cluster", async () => {
   const world = new World();
   await world.client.lock("k");

@@ -100,13 +100,35 @@ class Nodes:
             with suppress(DlmError):  # a proxy may pass only LockService; a node that is down fails the call too
                 await self._greet(node)
             self._verified.add(node)
-            if len(self._by_cluster()) > 1:  # all of them may have been replaced
+            if self._in_minority(node):  # all of them may have been replaced
                 self._survey()
                 await wait(self.surveys)
-        if len(clusters := self._by_cluster()) > 1:
-            self._survey()
-            raise InvalidError(f"{' and '.join(map(str, clusters.values()))} belong to different clusters")
-        return self._clusters.get(node)
+        if self._in_minority(node) and self._majority() is None:
+            await wait(self.surveys, self.patience)  # the nodes that are yet to respond may decide
+        if not self._in_minority(node):
+            return self._clusters.get(node)
+        self._survey()
+        if self._majority() is None:
+            raise InvalidError(f"{' and '.join(map(str, self._by_cluster().values()))} belong to different clusters")
+        raise UnavailableError(f"{node} is not in the cluster of most listed nodes", not_applied=True)
+
+    def _in_minority(self, node: Node) -> bool:
+        """Return whether the nodes are in several clusters, and this one is not in that of a majority."""
+        if len(self._by_cluster()) <= 1:
+            return False
+        majority = self._majority()
+        return majority is None or self._clusters.get(node) != majority
+
+    def _majority(self) -> str | None:
+        """Return the cluster that has more than half of the addresses.
+
+        Those that have not responded count against each cluster. Otherwise two clients with the same URL could choose
+        differently. An IP version that no node uses does not count, because a name such as localhost has both.
+        """
+        versions = {":" in node.address for node in self._all if node in self._clusters}
+        clusters = [self._clusters.get(node) for node in self._all if (":" in node.address) in versions]
+        total = len(clusters) + sum(not nodes for nodes in self._nodes.values())
+        return next((cluster for cluster in clusters if cluster and clusters.count(cluster) > total / 2), None)
 
     def _by_cluster(self) -> dict[str, Node]:
         return {cluster: node for node in self._all if (cluster := self._clusters.get(node))}
