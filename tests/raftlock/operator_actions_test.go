@@ -35,6 +35,8 @@ var operatorActions = append([]operatorAction{
 	{"wipe", (*operator).canLoseDisk, (*operator).wipe},
 	{"wipe and omit the peers", func(o *operator) bool { return o.canLoseDisk() && o.canLoseNode() }, (*operator).wipeWithoutPeers},
 	{"slow disk", (*operator).canLoseNode, (*operator).slowDisk},
+	{"restore all volumes", nil, (*operator).restoreVolumes},
+	{"wipe all", nil, (*operator).wipeAll},
 }, offlineActions...)
 
 func (o *operator) canLoseNode() bool { return len(o.dispensable()) > 0 }

@@ -229,9 +229,7 @@ func (o *operator) move(h *host, addr string) {
 // erase empties the disk of a stopped host.
 func (o *operator) erase(h *host) {
 	o.logf("erase the disk of %s", h.name)
-	if err := os.RemoveAll(h.DataDir()); err != nil {
-		o.t.Fatal(err)
-	}
+	o.must(os.RemoveAll(h.DataDir()))
 	h.stored = nil
 	o.forget(h)
 }
@@ -252,8 +250,11 @@ func (o *operator) run(args ...string) error {
 	return nil
 }
 
-func (o *operator) mustRun(args ...string) {
-	if err := o.run(args...); err != nil {
+func (o *operator) mustRun(args ...string) { o.must(o.run(args...)) }
+
+func (o *operator) must(err error) {
+	o.t.Helper()
+	if err != nil {
 		o.t.Fatal(err)
 	}
 }

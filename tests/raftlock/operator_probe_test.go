@@ -13,45 +13,62 @@ import (
 	"github.com/go-dlm/dlm/backends/remotelock"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/apiconv"
+	"github.com/go-dlm/dlm/internal/backend/task"
 	"github.com/go-dlm/dlm/internal/verify/verifytest"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
-// heldKey is held throughout the run.
+// heldKey is held throughout the run. After a wipe of all disks it is taken again.
 const heldKey = "held"
 
 // prober uses each node through a fresh client. Unlike the workload's, such a client
 // accepts any cluster.
 type prober struct {
 	t      *testing.T
-	ledger verifytest.Ledger
+	ledger *verifytest.Ledger // of the current cluster; it is replaced only while stopped
+	stop   func()             // ends what start has begun, and may be called again
 	grants atomic.Int64
 
 	mu      sync.Mutex
 	highest int64 // token
 }
 
-// start takes the held key, and probes all hosts until stop.
-func (p *prober) start(hosts []*host) (stop func()) {
-	b := connect(p.t, apiconv.Map(hosts, func(h *host) *servers.DLM { return h.DLM })...)
-	holder := request(heldKey, 12*time.Hour)
+func (p *prober) connect(hosts []*host) *remotelock.Backend {
+	return connect(p.t, apiconv.Map(hosts, func(h *host) *servers.DLM { return h.DLM })...)
+}
+
+// takeHeldKey takes the held key in a new cluster.
+func (p *prober) takeHeldKey(hosts []*host) {
+	b := p.connect(hosts)
+	defer b.Close()
+	holder, earlier := request(heldKey, 12*time.Hour), p.raise(0)
 	servers.Until(p.t, "the held key is granted", func() bool {
-		_, err := b.Acquire(p.t.Context(), holder)
+		lease, err := b.Acquire(p.t.Context(), holder)
+		if err == nil && lease.Token <= earlier {
+			p.t.Errorf("the new cluster granted token %d after token %d", lease.Token, earlier)
+		}
 		return err == nil
 	})
+}
+
+// start fills the ledger and probes all hosts, until stop.
+func (p *prober) start(hosts []*host) {
+	b := p.connect(hosts)
 	ctx, cancel := context.WithCancel(p.t.Context())
 	var running sync.WaitGroup
 	running.Go(func() { p.ledger.Accumulate(ctx, b, 200*time.Millisecond) })
 	for _, h := range hosts {
 		running.Go(func() {
-			for ; ctx.Err() == nil; time.Sleep(500 * time.Millisecond) {
+			for ctx.Err() == nil {
 				p.probe(ctx, h)
+				_ = task.Sleep(ctx, 500*time.Millisecond) // the loop sees the end of ctx
 			}
 		})
 	}
-	return func() {
+	p.stop = func() {
 		cancel()
 		running.Wait()
+		b.Close()
 	}
 }
 

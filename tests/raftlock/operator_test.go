@@ -45,6 +45,7 @@ type operator struct {
 	overlaps    struct{ nodeDown, noMajority, unsettled int }
 	settled     bool
 	waits       int
+	lasting     int // the grants that checkLedger has found
 	longestWait time.Duration
 }
 
@@ -56,8 +57,9 @@ func TestOperator(t *testing.T) {
 	o := newOperator(t, seed)
 	o.workload = verifytest.Start(t, verify.Config{Store: "raft", Open: o.open, Seed: seed, Rate: longtest.Pick(20.0, 100), ProbeRate: 3})
 	defer o.report()
-	stopProbes := o.probes.start(o.hosts)
-	defer stopProbes()
+	o.probes.takeHeldKey(o.members())
+	o.probes.start(o.hosts)
+	defer func() { o.probes.stop() }()
 	length := chaosDuration(t, longtest.Pick(0, 5*time.Minute))
 	for round := 0; round == 0 || time.Since(o.start) < length; round++ {
 		if round%5 == 1 { // so that members also start and catch up from snapshots
@@ -66,12 +68,19 @@ func TestOperator(t *testing.T) {
 		o.round()
 	}
 	o.repairAll()
-	stopProbes()
+	o.probes.stop()
 	verifytest.Finish(t, o.workload)
-	verifyLedger(t, &o.probes.ledger, o.members()[0].DLM)
-	if held := o.workload.Progress().Contended; min(held, o.probes.ledger.Len()) < o.waits {
-		t.Errorf("the run did too little: %d contended and %d lasting grants", held, o.probes.ledger.Len())
+	o.checkLedger()
+	if held := o.workload.Progress().Contended; min(held, o.lasting) < o.waits {
+		t.Errorf("the run did too little: %d contended and %d lasting grants", held, o.lasting)
 	}
+}
+
+// checkLedger requires the cluster to have all lasting grants that it has acknowledged.
+// It is called once for each cluster, when the probes have stopped.
+func (o *operator) checkLedger() {
+	verifyLedger(o.t, o.probes.ledger, o.members()[0].DLM)
+	o.lasting += o.probes.ledger.Len()
 }
 
 func operatorSeed(t *testing.T) uint64 {
@@ -85,7 +94,7 @@ func operatorSeed(t *testing.T) uint64 {
 func newOperator(t *testing.T, seed uint64) *operator {
 	o := &operator{
 		t: t, rnd: rand.New(rand.NewPCG(seed, 0)), start: time.Now(), counts: map[string]int{},
-		certs: filepath.Join(t.TempDir(), "cluster"), foreign: servers.FreeAddr(t), probes: &prober{t: t},
+		certs: filepath.Join(t.TempDir(), "cluster"), foreign: servers.FreeAddr(t), probes: &prober{t: t, ledger: new(verifytest.Ledger)},
 	}
 	args := []string{"cluster", "init", o.certs}
 	for i := range maxMembers + 2 { // one for a replacement, and one that stays spare
