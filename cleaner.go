@@ -139,5 +139,15 @@ func (m *Manager) withdraw(ctx context.Context, req *driver.Request) error {
 	m.observe(Event{Kind: EventStoreError, Op: "withdraw", Key: req.Key, Err: err})
 	giveUp := m.giveUp(m.clock.now() + max(req.TTL, 2*m.props.LivenessWindow) + m.timeouts.current().timeout)
 	m.cleanLater(leftover{lease: anyToken, giveUp: giveUp})
-	return fmt.Errorf("%w: withdrawal: %w", ErrIndeterminate, err)
+	return unconfirmed("withdrawal", err)
+}
+
+// unconfirmed describes a step that cleaned up after a failed call, and itself failed with
+// err. If withdrawTimeout ended the step, err stays text: a caller would otherwise conclude
+// that its own context has ended.
+func unconfirmed(step string, err error) error {
+	if interrupted(err) {
+		return fmt.Errorf("%w: %s: %s", ErrIndeterminate, step, err.Error())
+	}
+	return fmt.Errorf("%w: %s: %w", ErrIndeterminate, step, err)
 }

@@ -190,7 +190,7 @@ func (m *Manager) abandonDowngrade(ctx context.Context, l *Lock, err error) (*Lo
 	case loss != nil:
 		return loss, loss
 	case releaseErr != nil:
-		err = fmt.Errorf("%w; %w: release: %w", err, ErrIndeterminate, releaseErr)
+		err = fmt.Errorf("%w; %w", err, unconfirmed("release", releaseErr))
 	}
 	return nil, err
 }

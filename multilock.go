@@ -217,7 +217,7 @@ func (l *MultiLock) giveBack(ctx context.Context, err error) error {
 		return nil // a lost lock needs no release
 	})
 	if left != nil {
-		return fmt.Errorf("%w; %w: giving back: %w", err, ErrIndeterminate, left)
+		return fmt.Errorf("%w; %w", err, unconfirmed("giving back", left))
 	}
 	return err
 }
