@@ -52,6 +52,20 @@ var slowStoreMutants = []mutant{
 		pkg:  "./backends/redislock/internal/quorum", test: "^TestSlowMajorityGrants$",
 	},
 	{
+		name: "slowstore/quorum-begins-a-slow-vote-again",
+		file: "backends/redislock/internal/quorum/acquire_overtime.go",
+		old:  "return 2 * slices.Max(slow)",
+		new:  "return 0",
+		pkg:  "./backends/redislock/internal/quorum", test: "^TestRetryFindsTheGrantOfASlowVote$",
+	},
+	{
+		name: "slowstore/quorum-vote-outlasts-its-withdrawal",
+		file: "backends/redislock/internal/quorum/acquire_overtime.go",
+		old:  "if stop != nil {",
+		new:  "if false {",
+		pkg:  "./backends/redislock/internal/quorum", test: "^TestWithdrawalEndsASlowVote$",
+	},
+	{
 		name: "slowstore/session-renewal-is-cut-short",
 		file: "internal/backend/sessionpool/renew.go",
 		old:  "WithTimeout(ctx, s.TTL)",

@@ -22,6 +22,7 @@ import (
 type fakeNode struct {
 	vote   func() ([]any, error)
 	others atomic.Int64
+	other  func(args []any) // sees the other scripts; may be nil
 }
 
 func (*fakeNode) DialHook(next redis.DialHook) redis.DialHook { return next }
@@ -36,6 +37,9 @@ func (f *fakeNode) ProcessPipelineHook(redis.ProcessPipelineHook) redis.ProcessP
 				reply, err = f.vote()
 			} else {
 				f.others.Add(1)
+				if f.other != nil {
+					f.other(cmd.Args())
+				}
 			}
 			cmd.(interface{ SetVal(any) }).SetVal([]any{time.Now().UnixMicro(), reply})
 			cmd.SetErr(err)

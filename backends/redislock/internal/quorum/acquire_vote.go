@@ -33,14 +33,34 @@ type vote struct {
 }
 
 func (v *vote) run(ctx context.Context) (driver.Lease, error) {
-	for _, slots := range []chan struct{}{v.owner.voting, v.b.voteSlots} {
-		select {
-		case slots <- struct{}{}:
-			defer func() { <-slots }()
-		case <-ctx.Done():
-			return driver.Lease{}, storeerr.NotApplied(fmt.Errorf("redislock: waiting for earlier acquisitions: %w", server.NoResponse(ctx)))
-		}
+	if err := takeSlot(ctx, v.owner.voting); err != nil {
+		return driver.Lease{}, err
 	}
+	if err := takeSlot(ctx, v.b.voteSlots); err != nil {
+		<-v.owner.voting
+		return driver.Lease{}, err
+	}
+	if overtime := v.b.overtime(); overtime > 0 {
+		return v.decideWithOvertime(ctx, overtime)
+	}
+	return v.decide(ctx)
+}
+
+func takeSlot(ctx context.Context, slots chan<- struct{}) error {
+	select {
+	case slots <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return storeerr.NotApplied(fmt.Errorf("redislock: waiting for earlier acquisitions: %w", server.NoResponse(ctx)))
+	}
+}
+
+// decide holds the vote, and then frees the slots that run has taken.
+func (v *vote) decide(ctx context.Context) (driver.Lease, error) {
+	defer func() {
+		<-v.b.voteSlots
+		<-v.owner.voting
+	}()
 	v.collectBallots(ctx)
 	token := v.winningToken()
 	if token != 0 && v.commit(ctx, token) {

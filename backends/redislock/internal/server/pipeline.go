@@ -84,6 +84,9 @@ func (c *Conn) runPipeline(ctx context.Context, batch []*request, withSource boo
 	start := time.Now()
 	err := execute(ctx, pipe)
 	c.observeDuration(start)
+	if err == nil {
+		c.latency.Store(int64(time.Since(start)))
+	}
 	misplaced := verifyDatabase()
 	term := ""
 	if watchTerm {

@@ -59,3 +59,6 @@ func (c *Conn) observeDuration(start time.Time) {
 	}
 	c.slow.Store(time.Since(start) > timeout*9/10) // go-redis reads a coarse clock
 }
+
+// Latency returns how long the last successful pipeline took, or 0 before the first.
+func (c *Conn) Latency() time.Duration { return time.Duration(c.latency.Load()) }
