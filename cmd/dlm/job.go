@@ -151,13 +151,14 @@ func (j *job) start(path string, args []string) error {
 	}
 	foreground := j.mayHandOverTerminal()
 	proc, err := sys.Start(supervise.Spec{
-		Path:       path,
-		Args:       args,
-		Env:        j.environ(),
-		Schedule:   j.plan.Schedule(),
-		Leftover:   j.policy().Notice(),
-		Foreground: foreground,
-		JoinGroup:  j.sharesGroup(),
+		Path:         path,
+		Args:         args,
+		Env:          j.environ(),
+		Schedule:     j.plan.Schedule(),
+		Leftover:     j.policy().Notice(),
+		LeaveRunning: j.opts.leaveRunning,
+		Foreground:   foreground,
+		JoinGroup:    j.sharesGroup(),
 	})
 	if err != nil && foreground {
 		_ = j.tty.SetForeground(syscall.Getpgrp()) // the child took the terminal before exec failed

@@ -77,6 +77,52 @@ func TestRootLeavesJournalToOwner(t *testing.T) {
 	}
 }
 
+func TestRootWithUsersHome(t *testing.T) {
+	t.Parallel()
+	if os.Getuid() != 0 {
+		drivertest.Skip(t, "needs root to run as other users")
+	}
+	for name, tt := range map[string]struct{ store, state string }{
+		"default":        {},
+		"XDG_STATE_HOME": {state: "/state"},
+		"path in home":   {store: "sqlite://~/var/locks/locks.db"},
+		"group":          {store: "sqlite://~/var/locks/locks.db?group=60001"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			home := t.TempDir()
+			if err := errors.Join(os.Chmod(filepath.Dir(home), 0o755), os.Chown(home, 60001, 60001), os.Chmod(filepath.Dir(binary()), 0o755)); err != nil {
+				t.Fatal(err)
+			}
+			as := func(uid uint32, args ...string) *process {
+				p := prepare(t, "", args...)
+				p.Dir, p.Env = home, environ("HOME="+home, "DLM_JOURNAL=")
+				if tt.store != "" {
+					p.Env = append(p.Env, "DLM_BACKEND="+tt.store)
+				}
+				if tt.state != "" {
+					p.Env = append(p.Env, "XDG_STATE_HOME="+home+tt.state)
+				}
+				p.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uid, Gid: uid}}
+				return p.start()
+			}
+			root := as(0, "run", "k", "sh", "-c", "echo ready >&2; exec sleep 1000")
+			root.says("ready")
+			as(60001, "run", "-n", "k", "true").expect(75)
+			root.signal(syscall.SIGTERM)
+			root.expect(143)
+			user := as(60001, "run", "k", "mkdir", "-p", ".local/share")
+			if user.expect(0); user.stderr.String() != "" {
+				t.Errorf("the user's run says: %s", &user.stderr)
+			}
+			reader := as(60001, "history", "k")
+			if reader.expect(0); strings.Count(reader.stdout.String(), "released") != 2 {
+				t.Errorf("the user's history lacks a run:\n%s%s", &reader.stdout, &reader.stderr)
+			}
+		})
+	}
+}
+
 func TestGroupSharesFile(t *testing.T) {
 	t.Parallel()
 	if os.Getuid() != 0 {

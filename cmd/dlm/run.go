@@ -30,6 +30,7 @@ type runOptions struct {
 	lockOptions
 	grace, minHold, maxHold time.Duration
 	script                  string
+	leaveRunning            bool
 }
 
 func (a *app) runCommand() *cobra.Command {
@@ -62,6 +63,7 @@ func (a *app) runCommand() *cobra.Command {
 	f.SetInterspersed(false)
 	opts.define(f)
 	f.StringVarP(&opts.script, "command", "c", "", "run this `text` with $SHELL -c")
+	f.BoolVarP(&opts.leaveRunning, "close", "o", false, "when COMMAND exits, release the lock and leave\nits descendants running, such as a daemon")
 	durationVar(f, &opts.minHold, "min-hold", "", 0, "keep the lock at least this long")
 	durationVar(f, &opts.maxHold, "max-hold", "", 0, "stop COMMAND after this long and exit with 124")
 	durationVar(f, &opts.grace, "grace", "", 0, "send SIGTERM this long before the lock expires\n(default: a third of the TTL, at most 10s)")

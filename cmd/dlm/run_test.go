@@ -392,6 +392,39 @@ func awaitOpen(t testing.TB, pid int, path string) {
 	})
 }
 
+// With --close, only a command that finishes its work leaves its daemon running.
+func TestRunClose(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		end   func(t *testing.T, store string, p *holder)
+		code  int
+		stays bool
+	}{
+		"the command exits":     {func(_ *testing.T, _ string, p *holder) { p.signal(syscall.SIGUSR1) }, 3, true},
+		"the command is killed": {func(_ *testing.T, _ string, p *holder) { _ = syscall.Kill(p.tree.Pids["command"], syscall.SIGKILL) }, 137, false},
+		"dlm is interrupted":    {func(_ *testing.T, _ string, p *holder) { p.signal(syscall.SIGTERM) }, 143, false},
+		"the lock is lost":      {func(t *testing.T, store string, _ *holder) { ok(t, store, "release", "--force", "k") }, exitLost, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			store := newStore(t)
+			p := holdTree(t, store, "k", []string{"-o", "--ttl", "6s"}, []string{"daemon", "command"}, "daemon", "ready", "usr1", "exit 3")
+			next := queue(t, store, "k")
+			tt.end(t, store, p)
+			next.tree.Await("command")
+			if tt.stays {
+				if left := p.tree.Living(); !slices.Equal(left, []string{"daemon"}) {
+					t.Fatalf("%v are left, want the daemon", left)
+				}
+				_ = syscall.Kill(p.tree.Pids["daemon"], syscall.SIGKILL) // it has dlm's output open
+			}
+			p.expect(tt.code)
+			p.tree.Gone()
+			next.let()
+		})
+	}
+}
+
 // What the command leaves behind is gone before the lock is free.
 func TestRunLeftovers(t *testing.T) {
 	t.Parallel()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/internal/setting"
+	"github.com/go-dlm/dlm/internal/userfile"
 )
 
 // homeStateDir is relative to a home directory.
@@ -86,7 +87,7 @@ func writeRecord(path, text string) error {
 	if data, _ := os.ReadFile(path); string(data) == text {
 		return nil
 	}
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+	if err := userfile.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC|os.O_SYNC, 0o600)

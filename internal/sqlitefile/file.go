@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 	"sync"
+
+	"github.com/go-dlm/dlm/internal/userfile"
 )
 
 // creating is held while a new file is open other than through SQLite: to
@@ -97,7 +99,7 @@ func create(path string, mode os.FileMode) error {
 	}
 	creating.Lock()
 	defer creating.Unlock()
-	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, mode)
+	f, err := userfile.Create(path, mode)
 	if errors.Is(err, fs.ErrExist) {
 		return nil
 	}

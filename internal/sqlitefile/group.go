@@ -8,6 +8,8 @@ import (
 	"os/user"
 	"path/filepath"
 	"strconv"
+
+	"github.com/go-dlm/dlm/internal/userfile"
 )
 
 // fileGroup is the Unix group that shares the file. The zero value means that
@@ -46,13 +48,13 @@ func (g fileGroup) fileMode() os.FileMode {
 // makeDir creates the file's directory. It never changes an existing one.
 func (g fileGroup) makeDir(dir string) error {
 	if g.name == "" {
-		return os.MkdirAll(dir, 0o700)
+		return userfile.MkdirAll(dir, 0o700)
 	}
 	dir = filepath.Clean(dir)
 	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
+	if err := userfile.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
 		return err
 	}
 	// Rename it into place, so that no process sees it without its group.

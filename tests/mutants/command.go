@@ -3,6 +3,14 @@ package main
 // commandMutants are bugs in how dlm run stops its command.
 var commandMutants = []mutant{
 	{
+		name: "command/close-spares-the-children-of-a-stopped-command",
+		file: "cmd/dlm/internal/stop/enforcer.go",
+		old:  " && now < min(e.schedule.Term, e.schedule.Kill)",
+		new:  "",
+		pkg:  "./cmd/dlm/internal/stop",
+		test: "^TestUndisturbed$",
+	},
+	{
 		name: "command/lost-lock-does-not-stop-the-command",
 		file: "cmd/dlm/job.go",
 		old:  "j.proc.Reschedule(j.plan.Revoked(now))",

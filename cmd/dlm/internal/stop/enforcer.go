@@ -21,6 +21,7 @@ type Enforcer struct {
 	schedule   Schedule // the latest from the planner
 	leftovers  Schedule // unlimited until the command exits
 	exited     bool
+	disturbed  bool // dlm has received a signal to exit
 	terminated bool
 	killing    bool
 }
@@ -50,9 +51,16 @@ func (e *Enforcer) Exited(now Instant, notice time.Duration) {
 // Interrupted records that dlm has received a signal to exit. A running command
 // handles that signal itself. Processes that outlived it get SIGTERM at once.
 func (e *Enforcer) Interrupted() {
+	e.disturbed = true
 	if e.exited {
 		e.leftovers.Term = 0
 	}
+}
+
+// Undisturbed reports whether nothing has asked the command to stop by now. If it has
+// exited, it has then finished its work, and meant to start whatever still runs.
+func (e *Enforcer) Undisturbed(now Instant) bool {
+	return !e.disturbed && !e.terminated && !e.killing && now < min(e.schedule.Term, e.schedule.Kill)
 }
 
 // PlannerDied records that dlm has died. Its lock may be gone with it, so all

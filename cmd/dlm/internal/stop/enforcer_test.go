@@ -47,6 +47,20 @@ func TestAllowsStart(t *testing.T) {
 	want(t, "at an earlier SIGKILL", schedule(2*sec, sec, sec).AllowsStart(at(sec)), false)
 }
 
+func TestUndisturbed(t *testing.T) {
+	want(t, "before SIGTERM", newEnforcer().Undisturbed(at(20*sec-1)), true)
+	want(t, "when SIGTERM is due", newEnforcer().Undisturbed(at(20*sec)), false)
+	for name, disturb := range map[string]func(*stop.Enforcer){
+		"after a signal": (*stop.Enforcer).Interrupted,
+		"without dlm":    (*stop.Enforcer).PlannerDied,
+		"after SIGTERM":  func(e *stop.Enforcer) { e.Advance(at(20 * sec)) },
+	} {
+		e := newEnforcer()
+		disturb(e)
+		want(t, name, e.Undisturbed(at(sec)), false)
+	}
+}
+
 func TestNewScheduleReplacesOneThatWasNotActedOn(t *testing.T) {
 	e := newEnforcer()
 	e.Reschedule(schedule(50*sec, 58*sec, 59*sec))

@@ -22,7 +22,7 @@
 //     it is stopped itself, say), the caller kills everything.
 //   - When the command has ended and processes that it started are left, they
 //     have a second to end by themselves; then they too get SIGTERM, and
-//     SIGKILL after Spec.Leftover.
+//     SIGKILL after Spec.Leftover. Spec.LeaveRunning spares them.
 //
 // The run is over, [Done], when no process is left.
 //

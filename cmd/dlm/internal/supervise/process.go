@@ -96,6 +96,9 @@ func Start(spec Spec) (*Process, error) {
 	if spec.JoinGroup {
 		p.send(frame{op: opJoin, a: int64(unix.Getpgrp())})
 	}
+	if spec.LeaveRunning {
+		p.send(frame{op: opLeave})
+	}
 	start := frame{op: opStart, a: int64(spec.Leftover)}
 	if spec.Foreground {
 		start.b = 1

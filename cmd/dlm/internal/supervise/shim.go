@@ -97,6 +97,7 @@ type shim struct {
 	now      func() stop.Instant
 	enforcer *stop.Enforcer
 	leftover time.Duration // see Spec.Leftover
+	leave    bool          // see Spec.LeaveRunning
 
 	joined    int  // the caller's process group if the command starts in it, or 0
 	pid       int  // the command, 0 before the start
@@ -245,6 +246,8 @@ func (s *shim) apply(f frame) {
 		s.start(time.Duration(f.a), f.b != 0)
 	case opJoin:
 		s.joined = int(f.a)
+	case opLeave:
+		s.leave = true
 	case opSignal:
 		sig := syscall.Signal(f.a)
 		if s.group > 0 {
@@ -328,6 +331,10 @@ func (s *shim) reap() {
 			s.group, s.exited = 0, true
 			s.report(frame{op: opExited, a: int64(status)})
 			s.enforcer.Exited(s.now(), s.leftover)
+			if s.leave && status.Exited() && s.enforcer.Undisturbed(s.now()) {
+				s.over = true
+				s.report(frame{op: opDone})
+			}
 		}
 	}
 }

@@ -24,6 +24,9 @@ type Spec struct {
 	// Leftover is how long processes that the command has left behind live on
 	// after their SIGTERM.
 	Leftover time.Duration
+	// LeaveRunning ends the run when the command exits by itself, and leaves its descendants
+	// alone. They are still stopped if the command was asked to stop, or died of a signal.
+	LeaveRunning bool
 	// Foreground makes the command's process group the foreground group of
 	// the controlling terminal.
 	Foreground bool

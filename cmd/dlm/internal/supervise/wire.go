@@ -13,6 +13,7 @@ const (
 	opStart                     // a: Spec.Leftover, b: 1 to hand the terminal over
 	opSignal                    // a: the signal, b: 1 if the caller's group has received it
 	opJoin                      // a: the process group in which to start the command
+	opLeave                     // Spec.LeaveRunning is set
 	opStarted                   // a: process id of the command, b: a moment just before its start
 	opFailed                    // a: errno of the failed start
 	opTooLate                   // the schedule left no time to start
