@@ -54,7 +54,7 @@ var slowStoreMutants = []mutant{
 	{
 		name: "slowstore/quorum-begins-a-slow-vote-again",
 		file: "backends/redislock/internal/quorum/acquire_overtime.go",
-		old:  "return 2 * slices.Max(slow)",
+		old:  "return overtimeTrips * slices.Max(slow)",
 		new:  "return 0",
 		pkg:  "./backends/redislock/internal/quorum", test: "^TestRetryFindsTheGrantOfASlowVote$",
 	},

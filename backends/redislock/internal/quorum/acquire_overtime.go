@@ -16,8 +16,12 @@ import (
 // vote, the retry would have to cancel it and begin again, and might never succeed. Such a
 // vote therefore goes on. The retry waits for it, and finds the grant in one round trip.
 
-// slowLatency is the latency from which votes get overtime.
-const slowLatency = time.Second
+const (
+	// slowLatency is the latency from which votes get overtime.
+	slowLatency = time.Second
+	// overtimeTrips allows two round trips for a new connection, and the vote and the commit.
+	overtimeTrips = 4
+)
 
 // overtime returns how long a vote goes on after its caller's deadline. It is 0 if a
 // majority has been quick: a vote that is late then has probably met dead connections.
@@ -31,7 +35,7 @@ func (b *Backend) overtime() time.Duration {
 	if len(b.nodes)-len(slow) >= b.majority {
 		return 0
 	}
-	return 2 * slices.Max(slow)
+	return overtimeTrips * slices.Max(slow)
 }
 
 // decideWithOvertime is decide, but leaves the vote running if the deadline of ctx passes.

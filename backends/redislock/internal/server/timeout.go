@@ -12,7 +12,7 @@ import (
 // When the client's read timeout passes, go-redis closes the connection. That discards a
 // response that may still come, and the retry needs a new connection to a server that is
 // already slow. So a renewal waits for as long as its context allows. Other requests do
-// so once the read timeout has proved too short, until a response is within it again.
+// so while responses take a good part of the read timeout, because the next may exceed it.
 
 // maxReadTimeout bounds how long a dead connection keeps its place in the pool.
 const maxReadTimeout = time.Minute
@@ -48,7 +48,7 @@ func (c *Conn) expectSlowLogin() {
 	}
 }
 
-// observeDuration records whether a request that began at start needed more than the read timeout.
+// observeDuration records whether a request that began at start came near the read timeout.
 func (c *Conn) observeDuration(start time.Time) {
 	var timeout time.Duration
 	switch {
@@ -57,7 +57,7 @@ func (c *Conn) observeDuration(start time.Time) {
 	case c.Cluster != nil:
 		timeout = c.Cluster.Options().ReadTimeout
 	}
-	c.slow.Store(time.Since(start) > timeout*9/10) // go-redis reads a coarse clock
+	c.slow.Store(time.Since(start) > timeout/4)
 }
 
 // Latency returns how long the last successful pipeline took, or 0 before the first.
