@@ -30,6 +30,7 @@ type key struct {
 	used          time.Duration
 	waiters       map[string]waiter // by owner
 	stopFollowing context.CancelFunc
+	polling       <-chan struct{} // closed when the last poll has ended or is overdue; may be nil
 
 	// These fields belong to the writer while it runs.
 	doubt string // a version that a write with an unknown outcome may yet replace

@@ -3,6 +3,7 @@ package cas
 import (
 	"context"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
@@ -116,6 +117,11 @@ func (k *key) watch(ctx context.Context, watcher Watcher) (err error) {
 
 func (k *key) poll(ctx context.Context) (err error) {
 	defer k.b.name.Recover(&err)
+	end, ok := k.beginPoll()
+	if !ok {
+		return nil
+	}
+	defer end()
 	ctx, cancel := context.WithTimeout(ctx, max(k.b.life, lingerTime))
 	defer cancel()
 	v, err := k.b.read(ctx, k.name, k.b.cachedView(k.name))
@@ -123,6 +129,32 @@ func (k *key) poll(ctx context.Context) (err error) {
 		k.observe(v)
 	}
 	return err
+}
+
+// pollPatience is how long after its start a poll keeps the writer waiting.
+const pollPatience = time.Second
+
+// beginPoll reports false during an attempt, which brings a new view too. A key's polls and
+// attempts take turns so that a process that waits for one key needs one connection.
+func (k *key) beginPoll() (end func(), ok bool) {
+	k.b.mu.Lock()
+	defer k.b.mu.Unlock()
+	if k.attempt != nil {
+		return nil, false
+	}
+	turn, end := context.WithTimeout(context.Background(), pollPatience)
+	k.polling = turn.Done()
+	return end, true
+}
+
+// awaitPoll lets a poll in flight finish before an attempt. Holders do not wait for it.
+func (k *key) awaitPoll(a *attempt) {
+	k.b.mu.Lock()
+	polling := k.polling
+	k.b.mu.Unlock()
+	if polling != nil && !slices.ContainsFunc(a.calls, func(c *call) bool { return c.granted }) {
+		<-polling
+	}
 }
 
 // observe takes a view that may be older than the writer's.

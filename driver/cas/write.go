@@ -146,6 +146,7 @@ func (k *key) try(a, failed *attempt) (err error) {
 		}
 		defer k.b.gate.Leave()
 	}
+	k.awaitPoll(a)
 	a.began = k.b.now()
 	v := k.b.cachedView(k.name)
 	if v == nil || failed != nil || k.b.likelyStale(v) {

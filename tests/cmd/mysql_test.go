@@ -3,6 +3,7 @@ package cmd_test
 import (
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -48,6 +49,27 @@ func TestMySQL(t *testing.T) {
 	waiting.let()
 }
 
+// jobsNeedOneConnectionEach runs 16 jobs on an account with 20 connections.
+func jobsNeedOneConnectionEach(t *testing.T, server *servers.MySQL) {
+	const jobs = 16
+	server.MustDo("CREATE USER limited WITH MAX_USER_CONNECTIONS 20")
+	store{url: server.URL()}.run(t, 0, "schema", "apply", "--grant", "limited@%")
+	s := store{url: "limited@tcp(" + server.Addr() + ")/test"}
+	first, _ := s.hold(t, "limited")
+	var waiters []*process
+	for range jobs - 1 {
+		waiters = append(waiters, s.queue(t, "limited"))
+	}
+	if n := server.MustDo("SELECT count(*) FROM information_schema.processlist WHERE user = 'limited'")[0][0]; n != strconv.Itoa(jobs) {
+		t.Errorf("%d jobs have %s connections", jobs, n)
+	}
+	first.let()
+	for _, p := range waiters {
+		p.line()
+		p.let()
+	}
+}
+
 // The holder outlasts its TTL while 100 processes write its row, and then all of them run.
 func TestMySQLCrowd(t *testing.T) {
 	t.Run("mysql", func(t *testing.T) { testMySQLCrowd(t, servers.StartMySQL(t)) })
@@ -57,6 +79,7 @@ func TestMySQLCrowd(t *testing.T) {
 }
 
 func testMySQLCrowd(t *testing.T, server *servers.MySQL) {
+	t.Run("connections", func(t *testing.T) { jobsNeedOneConnectionEach(t, server) })
 	const waiters, together, ttl = 100, 10, 3 * time.Second
 	f, s := rig.Fixture{T: t}, store{url: server.URL("create_schema=true")}
 	backend, err := dlmurl.OpenBackend(f.Ctx(), s.url)

@@ -3,6 +3,13 @@ package main
 // casMutants are bugs in the engine for stores with a conditional write.
 var casMutants = []mutant{
 	{
+		name: "cas/waiter-needs-two-connections",
+		file: "driver/cas/watch.go",
+		old:  "if polling != nil && ",
+		new:  "if false && ",
+		pkg:  "./driver/cas", test: "^TestProcessWithOneKeyNeedsOneConnection$",
+	},
+	{
 		name: "cas/tokens-leave-their-block",
 		file: "driver/cas/blocks.go",
 		old:  "s.LastToken > s.block.Last || ",
