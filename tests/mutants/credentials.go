@@ -3,6 +3,20 @@ package main
 // credentialMutants are bugs in the validation, reloading and issuing of credentials.
 var credentialMutants = []mutant{
 	{
+		name: "credentials/reload-never-narrows-permissions",
+		file: "internal/daemon/access/authenticator.go",
+		old:  "!reflect.DeepEqual(c.profile, p)",
+		new:  "!reflect.DeepEqual(c.tokenHashes, p.tokenHashes)",
+		pkg:  "./internal/daemon/access", test: "^TestReloadAppliesEveryChange$",
+	},
+	{
+		name: "credentials/reload-leaves-calls-open",
+		file: "internal/daemon/access/authenticator.go",
+		old:  "if a.byName[name] != c {",
+		new:  "if a.byName[name] == nil {",
+		pkg:  "./internal/daemon/access", test: "^TestReloadAppliesEveryChange$",
+	},
+	{
 		name: "credentials/half-written-file-applied",
 		file: "internal/reload/reload.go",
 		old:  "f.unsettledPolls < maxUnsettled",
