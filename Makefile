@@ -10,11 +10,14 @@ export GOFLAGS := $(strip $(GOFLAGS) -buildvcs=false -trimpath)
 
 bin := $(CURDIR)/bin
 gotest := scripts/go-test.sh
+temp_home := scripts/temp-home.sh
+# Packages without servers that are too slow for `make test`.
+simulations := internal/daemon/simulation
 python := "$$('$(CURDIR)/scripts/python-tools.sh')/python"
 ruff := cd clients/python && $(python) -m ruff --config pyproject.toml
 python_sources := . ../../examples/python
 npm := npm --prefix clients/typescript
-# The build tags of tests that `make test` leaves out.
+# The build tags of tests that `make test-all` leaves out.
 tags := -tags long,compat
 
 # Options of the targets below.
@@ -42,16 +45,25 @@ check: check-go lint-clients ## linters, type checkers, import rules and go.mod
 check-go: arch lint tidy
 
 .PHONY: servers
-servers: # install the servers that the tests start, if they are missing
+servers: ## install the servers that the tests start, if they are missing; asks first
 	@scripts/install-servers.sh
 
+# A few tests need root, so only root must run them all.
 .PHONY: test
-test: test-clients test-packages ## unit, conformance and safety tests on real servers, with the race detector
-	@$(MAKE) --no-print-directory test-faults
+test: ## the tests that need no server, with the race detector; about two minutes
+	[[ $$(id -u) == 0 ]] || unset CI; $(gotest) -count 1 -timeout 10m $$(go list ./... | grep -vE '/($(simulations))$$')
+
+.PHONY: test-store
+test-store: ## the tests of one store; B=redis|etcd|postgres|mysql|zookeeper|consul|kubernetes|raft|sqlite|memory
+	@scripts/test-store.sh '$(B)'
+
+.PHONY: test-all
+test-all: test servers client-tools ## make test, then the simulations, every store, the command and the clients
+	@$(temp_home) $(MAKE) --no-print-directory test-clients test-packages test-faults
 
 .PHONY: test-packages
-test-packages: servers client-tools
-	$(gotest) -count 1 -timeout 10m -p 2 -skip '^(TestFaultTable|TestMySQLCrowd)$$' work
+test-packages: servers client-tools # those that make test leaves out
+	$(gotest) -count 1 -timeout 10m -p 2 -skip '^(TestFaultTable|TestMySQLCrowd)$$' $$(go list work | grep -E '/(tests/.*|$(simulations))$$')
 
 .PHONY: test-faults
 test-faults: servers # these run alone: beside another package's compiler and servers, their clients time out
@@ -69,7 +81,7 @@ test-clients: client-tools # the unit tests; the scenarios are Go tests, in test
 
 .PHONY: mutants
 mutants: servers client-tools ## check that the tests catch planted bugs; ARGS='-run core/ -v'
-	go run ./tests/mutants $(ARGS)
+	$(temp_home) go run ./tests/mutants $(ARGS)
 
 .PHONY: precompile
 precompile: # fill the build cache for test and mutants
@@ -77,7 +89,7 @@ precompile: # fill the build cache for test and mutants
 	go run ./tests/mutants -compile
 
 .PHONY: test-long
-test-long: servers test-clients ## the same, plus failover loops, storms and further topologies
+test-long: servers test-clients ## test-all, plus failover loops, storms and further topologies
 	$(gotest) -count 1 -timeout 40m -p 1 -tags long work
 
 .PHONY: test-versions
@@ -128,7 +140,7 @@ chaos: servers ## check a store under faults (needs root); B=etcd,raft,…|all F
 
 .PHONY: chaos-smoke
 chaos-smoke: servers ## a minute of faults on four stores (needs root)
-	go run ./tests/chaos -b smoke -duration 40s
+	$(temp_home) go run ./tests/chaos -b smoke -duration 40s
 
 .PHONY: chaos-check
 chaos-check: ## check a saved history again; HISTORY=FILE

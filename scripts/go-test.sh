@@ -20,4 +20,4 @@ fi
 #
 # `make check` runs vet. The detector's pause at exit would add 1s per process.
 export GORACE="atexit_sleep_ms=0 ${GORACE:-}"
-exec go test -vet=off "${flags[@]}" -parallel 16 "$@"
+exec "$(dirname "$0")/temp-home.sh" go test -vet=off "${flags[@]}" -parallel 16 "$@"

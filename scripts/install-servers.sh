@@ -1,14 +1,33 @@
 #!/usr/bin/env bash
-# Installs the servers that tests start as child processes, those that are
-# missing, with apt-get. The services of the packages are not started; one that
-# runs already is left alone. Those that Debian lacks are built, or come from
-# conda-forge. It says nothing if there is nothing to do.
+# Installs the missing servers and programs that the tests of some stores start, or without
+# arguments those of all tests. It says nothing if there is nothing to do.
+# Usage: install-servers.sh [STORE...]
+#
+# What Debian lacks goes into the user's cache: it is built, or comes from conda-forge.
+# Debian's packages are left to install-packages.sh, which asks first.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
+stores=" $* "
 
-# Where they cannot be built, tests skip them, or fail if they must not.
-(cd "$root" && go run ./tests/servers/buildservers) ||
-	echo "install-servers: not all servers could be built" >&2
+# needed STORE,... reports whether one of these stores was asked for.
+needed() {
+	local store
+	[[ $stores == "  " ]] && return
+	for store in ${1//,/ }; do
+		[[ $stores == *" $store "* ]] && return
+	done
+	return 1
+}
+
+# The packaged versions, etcd 3.4 and Consul 1.7, are too old to be the only ones tested.
+builds=()
+if needed etcd,kubernetes; then builds+=(etcdnode); fi
+if needed consul; then builds+=(consulnode); fi
+if [[ ${#builds[@]} != 0 ]]; then
+	# Where they cannot be built, tests skip them, or fail if they must not.
+	(cd "$root" && go run ./tests/servers/buildservers "${builds[@]}") ||
+		echo "install-servers: not all servers could be built" >&2
+fi
 
 # conda_install PACKAGE=VERSION... installs into the user's cache, once. The directory
 # is named after the first package, as tests/servers/conda.go expects.
@@ -27,7 +46,7 @@ conda_install() (
 )
 
 while read -r -a specs; do
-	if ! conda_install "${specs[@]}"; then
+	if needed "${specs[0]%%-*}" && ! conda_install "${specs[@]}"; then
 		problem="cannot install ${specs[*]}, which needs micromamba and access to conda-forge"
 		if [[ -n ${CI:-}${DLM_TEST_REQUIRE:-} ]]; then
 			echo "install-servers: $problem" >&2
@@ -37,20 +56,20 @@ while read -r -a specs; do
 	fi
 done <"$root/tests/servers/conda.txt"
 
-# The program or file that tests look for, and the Debian package that has it.
-# Some programs are where only their own tools look for them.
-servers='
-redis-server    redis-server
-redis-sentinel  redis-sentinel
-etcd            etcd-server
-postgres        postgresql
-pgbouncer       pgbouncer
-pgpool          pgpool2
+# The program or file that tests look for, the Debian package that has it, and the stores
+# whose tests need it.
+programs='
+redis-server    redis-server     redis
+redis-sentinel  redis-sentinel   redis
+etcd            etcd-server      etcd
+postgres        postgresql       postgres
+pgbouncer       pgbouncer        postgres
+pgpool          pgpool2          postgres
+mariadbd        mariadb-server   mysql
+java            openjdk-17-jre-headless           zookeeper
+/usr/share/java/zookeeper.jar  libzookeeper-java  zookeeper
 nginx           nginx
 systemd-analyze systemd
-mariadbd        mariadb-server
-java            openjdk-17-jre-headless
-/usr/share/java/zookeeper.jar  libzookeeper-java
 chromium        chromium
 chromedriver    chromium-driver
 curl            curl
@@ -60,11 +79,12 @@ promtool        prometheus
 nft             nftables
 ip              iproute2
 '
+# Some programs are where only their own tools look for them.
 elsewhere='/usr/lib/postgresql/*/bin /usr/pgsql-*/bin /usr/sbin'
 
 there() {
 	local dir
-	command -v "$1" >/dev/null && return
+	[[ -e $1 && $1 == /* ]] || command -v "$1" >/dev/null && return
 	for dir in $elsewhere; do
 		[[ -x $dir/$1 ]] && return
 	done
@@ -72,53 +92,13 @@ there() {
 }
 
 packages=()
-while read -r program package; do
-	if [[ -n $program && ! -e $program ]] && ! there "$program"; then
+while read -r program package users; do
+	if [[ -n $program ]] && needed "$users" && ! there "$program"; then
 		packages+=("$package")
 	fi
-done <<<"$servers"
-if [[ ${#packages[@]} == 0 ]]; then
-	exit 0
-fi
+done <<<"$programs"
 
-# Where nothing can be installed, tests skip what they cannot start, or fail if
-# they must not skip it: that is for them to say.
-if ! command -v apt-get >/dev/null; then
-	echo "install-servers: there is no apt-get here; install what has these Debian packages: ${packages[*]}" >&2
-	exit 0
+# Tests skip what they cannot start, or fail if they must not skip it: that is for them to say.
+if [[ ${#packages[@]} != 0 ]] && ! "$root/scripts/install-packages.sh" "${packages[@]}"; then
+	echo "install-servers: going on without these Debian packages: ${packages[*]}" >&2
 fi
-as_root=()
-if [[ $(id -u) != 0 ]]; then
-	if ! command -v sudo >/dev/null; then
-		echo "install-servers: neither root nor sudo; have these packages installed: ${packages[*]}" >&2
-		exit 0
-	fi
-	as_root=(sudo)
-fi
-
-# With this policy no package starts a service. The one that is there, if any,
-# comes back afterwards, whatever happens.
-policy=/usr/sbin/policy-rc.d
-saved=$policy.before-install-servers
-restore() {
-	"${as_root[@]}" rm -f "$policy"
-	if [[ -e $saved || -L $saved ]]; then
-		"${as_root[@]}" mv "$saved" "$policy"
-	fi
-}
-trap restore EXIT
-trap 'exit 1' HUP INT TERM
-# What is saved already was left by a run that was killed: it is the real one.
-if [[ (-e $policy || -L $policy) && ! -e $saved && ! -L $saved ]]; then
-	"${as_root[@]}" mv "$policy" "$saved"
-fi
-"${as_root[@]}" rm -f "$policy"
-printf '#!/bin/sh\nexit 101\n' | "${as_root[@]}" tee "$policy" >/dev/null
-"${as_root[@]}" chmod 755 "$policy"
-
-echo "install-servers: installing ${packages[*]}"
-# Another source of packages that is out of order is no reason to give up.
-"${as_root[@]}" apt-get -qq update ||
-	echo "install-servers: the lists of packages are not all up to date" >&2
-"${as_root[@]}" env DEBIAN_FRONTEND=noninteractive \
-	apt-get -qq install -y --no-install-recommends "${packages[@]}"

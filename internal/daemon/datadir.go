@@ -154,8 +154,8 @@ func homeDirs(env dlmurl.Env) (dirs []string) {
 	} else if account, err := user.Lookup(caller); err == nil {
 		dirs = append(dirs, account.HomeDir)
 	}
-	if account, err := user.Current(); err == nil {
-		dirs = append(dirs, account.HomeDir)
+	if home := accountHome(env); home != "" {
+		dirs = append(dirs, home)
 	}
 	return dirs
 }

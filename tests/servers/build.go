@@ -19,10 +19,10 @@ var built struct {
 	paths map[string]string
 }
 
-// Build builds all servers that are built from modules of their own. It says what
-// it begins to build, if anything.
-func Build(w io.Writer) error {
-	for _, name := range []string{"etcdnode", "consulnode"} {
+// Build builds servers from their modules, etcdnode or consulnode. It says what it begins
+// to build, if anything.
+func Build(w io.Writer, names ...string) error {
+	for _, name := range names {
 		path, err := builtPath(name)
 		if err != nil {
 			return err
@@ -30,7 +30,7 @@ func Build(w io.Writer) error {
 		if _, err := os.Stat(path); err == nil {
 			continue
 		}
-		fmt.Fprintf(w, "building %s\n", name)
+		fmt.Fprintf(w, "building %s, once; this takes a few minutes\n", name)
 		if _, err := builtProgram(name); err != nil {
 			return err
 		}

@@ -279,9 +279,10 @@ func TestRedisMissing(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 	t.Setenv("CI", "")
 	t.Setenv("DLM_TEST_REQUIRE", "")
+	t.Setenv("DLM_TEST_SKIPS", "") // this skip is not a real one
 	f := &fakeTB{}
 	f.run(func() { servers.StartRedis(f, nil) })
-	contains(t, f.skipped, "redis-server is not installed", "scripts/install-servers.sh")
+	contains(t, f.skipped, "redis-server is not installed", "make servers")
 	for _, name := range []string{"CI", "DLM_TEST_REQUIRE"} {
 		t.Setenv(name, "1")
 		f := &fakeTB{}

@@ -4,10 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"os/exec"
 	"runtime"
 	"time"
+
+	"github.com/go-dlm/dlm/internal/testskip"
 )
 
 // TB is the part of testing.TB that the package needs, for commands that bring
@@ -29,7 +30,7 @@ type Launcher interface {
 }
 
 // installHint says how to get servers that are missing.
-const installHint = "install it with scripts/install-servers.sh"
+const installHint = "install it with make servers"
 
 // command returns the path of a server's program. Without it the test is skipped.
 func command(tb TB, name string) string {
@@ -47,12 +48,7 @@ func command(tb TB, name string) string {
 // Missing skips the test for want of a program, or fails it where nothing may be skipped silently.
 func Missing(tb TB, reason string) {
 	tb.Helper()
-	for _, name := range []string{"CI", "DLM_TEST_REQUIRE"} {
-		if os.Getenv(name) != "" {
-			tb.Fatalf("servers: %s (%s is set, therefore this is not skipped)", reason, name)
-		}
-	}
-	tb.Skipf("servers: %s", reason)
+	testskip.Skip(tb, "servers: "+reason)
 }
 
 const (

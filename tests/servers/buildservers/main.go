@@ -1,5 +1,5 @@
-// Command buildservers builds the servers for tests that are no packages of the
-// system, unless that was done. Consul takes minutes, which is too long to be done
+// Command buildservers builds the test servers that its arguments name,
+// unless that was done. Consul takes minutes, which is too long to be done
 // within a test that has a time-out.
 package main
 
@@ -11,7 +11,7 @@ import (
 )
 
 func main() {
-	if err := servers.Build(os.Stderr); err != nil {
+	if err := servers.Build(os.Stderr, os.Args[1:]...); err != nil {
 		fmt.Fprintln(os.Stderr, "buildservers:", err)
 		os.Exit(1)
 	}

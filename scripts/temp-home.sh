@@ -1,0 +1,34 @@
+#!/usr/bin/env bash
+# Runs a command with a temporary home directory, so that tests neither depend on the
+# user's files nor change them. Caches and the settings of package registries stay.
+# Afterwards it lists what the tests have skipped; see internal/testskip.
+set -euo pipefail
+if [[ -n ${DLM_TEST_SKIPS:-} ]]; then
+	exec "$@" # an enclosing call has done this
+fi
+
+{
+	read -r GOCACHE
+	read -r GOMODCACHE
+	read -r GOPATH
+	read -r GOENV
+} < <(go env GOCACHE GOMODCACHE GOPATH GOENV)
+export GOCACHE GOMODCACHE GOPATH GOENV
+export XDG_CACHE_HOME=${XDG_CACHE_HOME:-$HOME/.cache}
+export npm_config_cache=${npm_config_cache:-$HOME/.npm} npm_config_userconfig=${npm_config_userconfig:-$HOME/.npmrc}
+export MAMBA_ROOT_PREFIX=${MAMBA_ROOT_PREFIX:-$HOME/.local/share/mamba}
+
+home=$(mktemp -d "${TMPDIR:-/tmp}/dlm-home-XXXXXX")
+trap 'rm -rf "$home"' EXIT
+export HOME=$home DLM_TEST_SKIPS=$home/skipped
+unset XDG_CONFIG_HOME XDG_DATA_HOME XDG_STATE_HOME STATE_DIRECTORY SUDO_USER SUDO_HOME
+go telemetry off # its background process would write to the directory after the command
+
+status=0
+"$@" || status=$?
+if [[ -s $DLM_TEST_SKIPS ]]; then
+	echo
+	echo "Skipped tests, and why:"
+	sort "$DLM_TEST_SKIPS" | uniq -c
+fi
+exit $status
