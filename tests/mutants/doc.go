@@ -17,7 +17,7 @@
 //
 // The command fails if a mutant survives, if its text does not occur exactly
 // once, if it does not compile, or if its test does not run. The tests have no
-// build tag, so `make test` runs each of them, and shows that it passes without
+// build tag, so `make test-all` runs each, and shows that it passes without
 // the mutant.
 //
 // Each area of the product has a file with a table of mutants. A new safety rule
