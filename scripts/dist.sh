@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds release archives, deb and rpm packages, the clients, and their checksums.
 # Usage: dist.sh DIR [OS/ARCH...]. VERSION overrides the version taken from git.
+# COMMAND_DIR names another copy of cmd/dlm to build, such as that of a release.
 set -euo pipefail
 mkdir -p "$1"
 out=$(cd "$1" && pwd)
@@ -32,8 +33,8 @@ umask 022
 
 # build OS ARCH writes a static binary to the staging directory.
 build() {
-	CGO_ENABLED=0 GOOS=$1 GOARCH=$2 go build -trimpath -buildvcs=false \
-		-ldflags "-s -w -X main.buildVersion=$VERSION" -o "$stage/dlm" ./cmd/dlm
+	CGO_ENABLED=0 GOOS=$1 GOARCH=$2 go -C "${COMMAND_DIR:-cmd/dlm}" build -trimpath -buildvcs=false \
+		-ldflags "-s -w -X main.buildVersion=$VERSION" -o "$stage/dlm" .
 }
 
 build "$(go env GOHOSTOS)" "$(go env GOHOSTARCH)"

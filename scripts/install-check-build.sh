@@ -32,18 +32,16 @@ git -C repo fetch -q --no-tags --update-shallow "$root" "$rev"
 git -C repo reset -q --hard "$rev"
 git -C repo config user.name install-check
 git -C repo config user.email install-check@example.com
-go -C "$root/tools" build -o "$root/bin/" ./release
+
+# npm spends long on one core here, so this runs beside the other steps.
+"$root/scripts/python-tools.sh" >/dev/null
+"$root/scripts/install-check-clients.sh" "$work" "git+file://$work/repo" "$rev" >clients.log 2>&1 &
+clients=$!
+trap 'wait; [[ ! -d $work/modules ]] || chmod -R u+w "$work/modules"; rm -rf "$work/modules"' EXIT
+
+go -C "$root/tools" build -o "$root/bin/" ./release github.com/goreleaser/nfpm/v2/cmd/nfpm
 "$root/bin/release" tag repo repo $version >/dev/null
 git -C repo archive --prefix release/ $version | tar -x
-
-step the packages of make dist
-"$root/scripts/dist.sh" dist "linux/$(go env GOHOSTARCH)"
-(cd dist && sha256sum --check --quiet checksums.txt)
-dpkg-deb --extract dist/*.deb deb
-for file in share/man/man1/dlm.1.gz share/man/man1/dlm-run.1.gz share/bash-completion/completions/dlm lib/systemd/system/dlm.service; do
-	[[ -s deb/usr/$file ]] || fail "the deb lacks /usr/$file"
-done
-"$root/scripts/install-check-clients.sh" "$work" "git+file://$work/repo" "$rev"
 
 cp -R "$root/scripts/testdata/service" .
 go -C service mod tidy -diff
@@ -61,7 +59,6 @@ link_except() {
 # under the same version. A private cache borrows everything else from it.
 shared=$(go env GOMODCACHE)
 export GOMODCACHE=$work/modules
-trap 'chmod -R u+w "$GOMODCACHE"; rm -rf "$GOMODCACHE"' EXIT
 link_except "$shared" "$GOMODCACHE" cache github.com
 link_except "$shared/github.com" "$GOMODCACHE/github.com" go-dlm
 link_except "$shared/cache/download" "$GOMODCACHE/cache/download" github.com
@@ -76,13 +73,22 @@ quietly() { "$@" 2>"$work/stderr" || fail "$* failed:"$'\n'"$(cat "$work/stderr"
 step go install, from the release
 GOBIN=$work/bin quietly go install "$strip" "$module/cmd/dlm@$version"
 
+# Built from the release, the command needs only the packages that go install has compiled.
+step the packages of make dist
+COMMAND_DIR=$work/release/cmd/dlm "$root/scripts/dist.sh" dist "linux/$(go env GOHOSTARCH)"
+(cd dist && sha256sum --check --quiet checksums.txt)
+dpkg-deb --extract dist/*.deb deb
+for file in share/man/man1/dlm.1.gz share/man/man1/dlm-run.1.gz share/bash-completion/completions/dlm lib/systemd/system/dlm.service; do
+	[[ -s deb/usr/$file ]] || fail "the deb lacks /usr/$file"
+done
+"$root/scripts/install-check-clients.sh" "$work"
+
 step each module of the release alone
 [[ $(go -C release list -m all) == "$module" ]] || fail "the root module has requirements"
 mapfile -t dirs < <(git -C repo tag --list "*/$version" | sed "s|/$version\$||")
-for dir in . "${dirs[@]}"; do
-	quietly go -C "release/$dir" mod tidy -diff # also verifies the checksums
-	quietly go -C "release/$dir" list -export -test ./... >/dev/null
-done
+# tidy also verifies the checksums; list compiles the packages and examples without linking.
+printf 'release/%s\n' . "${dirs[@]}" |
+	quietly xargs -P 2 -I DIR sh -c 'go -C DIR mod tidy -diff >&2 && go -C DIR list -export -test ./... >/dev/null'
 
 step a service on older versions of client-go and OpenTelemetry adds the release
 watched() { go -C service list -m k8s.io/client-go k8s.io/apimachinery go.opentelemetry.io/otel{,/sdk,/trace}; }
@@ -107,9 +113,13 @@ quietly go -C app mod init example.com/app
 quietly go -C app get "$module/backends/sqlitelock@$rev"
 go -C app build "$strip" -o "$work/bin/app" .
 
-# The deb has the same packages and dependencies. A new commit has a new version, so a
-# real installation would compile them all again.
+# The release's command has the same sources and dependencies. Every commit has a version
+# of its own, so a real installation would compile them all again.
 step go install of the commit, without compiling
 GOBIN=$work/bin-commit quietly go install -n "$module/cmd/dlm@$rev"
 grep -q "mod.*$module.*-${rev:0:12}" stderr || fail "go install of $rev would not record that version"
-step built
+
+step the clients, from git
+wait $clients || fail "the clients did not install:"$'\n'"$(cat clients.log)"
+grep -v '^npm warn' clients.log
+touch built

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
-# Installs the Python and TypeScript clients from their packages and from git, for
-# install-check-build.sh. The packages are in DIR/dist.
-# Usage: install-check-clients.sh DIR GIT-URL COMMIT, with absolute paths.
+# Installs the Python and TypeScript clients, for install-check-build.sh.
+#
+# Usage, with an absolute DIR:
+#   install-check-clients.sh DIR                  from the packages in DIR/dist
+#   install-check-clients.sh DIR GIT-URL COMMIT   from git
 set -euo pipefail
 cd "$(dirname "$0")/.."
-work=$1 dist=$1/dist repository=$2 rev=$3
+work=$1 dist=$1/dist repository=${2:-} rev=${3:-}
 python=$(scripts/python-tools.sh)/python
 unset PYTHONPATH NODE_PATH
 cd "$work"
@@ -18,7 +20,7 @@ fail() {
 # packages, so pip finds the dependencies without an index.
 install_python() {
 	local site='import sysconfig; print(sysconfig.get_path("purelib"))' packages
-	echo "== pip, from $1 (${SECONDS}s)"
+	echo "== pip, from $1"
 	"$python" -m venv --without-pip "python-$1"
 	packages=$("python-$1/bin/python" -c "$site")
 	"$python" -c "$site" >"$packages/tools.pth"
@@ -28,7 +30,7 @@ install_python() {
 
 # install_node NAME SPEC installs into a new project.
 install_node() (
-	echo "== npm, from $1 (${SECONDS}s)"
+	echo "== npm, from $1"
 	mkdir "node-$1"
 	cd "node-$1"
 	echo '{}' >package.json
@@ -39,13 +41,17 @@ install_node() (
 	done
 )
 
-for package in "$dist"/*.whl "$dist"/*.tgz; do
-	grep -qF "  ${package##*/}" "$dist/checksums.txt" || fail "checksums.txt lacks $package"
-	[[ $package != *-0.0.0-py3-* && $package != *-0.0.0.tgz ]] || fail "$package lacks the release's version"
-done
-install_python wheel "$dist"/*.whl
+if [[ -z $repository ]]; then
+	for package in "$dist"/*.whl "$dist"/*.tgz; do
+		grep -qF "  ${package##*/}" "$dist/checksums.txt" || fail "checksums.txt lacks $package"
+		[[ $package != *-0.0.0-py3-* && $package != *-0.0.0.tgz ]] || fail "$package lacks the release's version"
+	done
+	install_python wheel "$dist"/*.whl
+	install_node tarball "$dist"/*.tgz
+	exit
+fi
+
 install_python git "$repository@$rev#subdirectory=clients/python"
-install_node tarball "$dist"/*.tgz
 if (($(npm --version | cut -d . -f 1) < 11)); then
 	[[ -z ${CI:-} ]] || fail "installing a subdirectory of a repository needs a current npm 11"
 	echo "install-check: this npm cannot install a subdirectory of a repository" >&2

@@ -11,7 +11,7 @@ fail() {
 	exit 1
 }
 
-[[ -x $work/bin/app ]] || fail "$work has no installations; run install-check.sh build first"
+[[ -e $work/built ]] || fail "$work has no installations; run install-check.sh build first"
 cd "$work"
 mkdir -p home
 export HOME=$work/home XDG_STATE_HOME=$work/home/state
