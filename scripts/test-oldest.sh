@@ -12,7 +12,6 @@ declare -A suites=(
 	[mysql]='backends/mysqllock tests/mysqllock'
 	[kubernetes]='backends/kubelock/kubeurl tests/kubelock'
 	[remote]=backends/remotelock
-	[clockskew]=clockskew
 	[gocron]=gocronlock
 	[otel]=observe/oteldlm
 	[prometheus]=observe/promdlm
@@ -30,11 +29,12 @@ trap 'rm -rf "$work"' EXIT
 scripts/release-tree "$work/release"
 
 # replacements DIR prints a released module's third-party requirements for go.work. The
-# tests also link other stores' clients, which need the current golang.org/x modules.
+# tests also link other stores' clients and the command, which need the current
+# golang.org/x modules and pflag.
 # OpenTelemetry's SDK, which only the tests use, must match its API.
 replacements() {
 	awk '{ sub(/^require /, "") }
-		$2 !~ /^v[0-9]/ || $1 ~ /^(github.com\/go-dlm|golang.org\/x)\// { next }
+		$2 !~ /^v[0-9]/ || $1 ~ /^(github.com\/go-dlm|github.com\/spf13|golang.org\/x)\// { next }
 		{ print "replace", $1, "=>", $1, $2 }
 		$1 == "go.opentelemetry.io/otel" { print "replace", $1 "/sdk =>", $1 "/sdk", $2 }' "$work/release/$1/go.mod"
 }

@@ -7,12 +7,12 @@
 //   - go-redis: 9.23 adds the pipeline pool that keeps renewals apart from blocking commands.
 //   - pgx: before 5.13 it reports some requests that reached the server as safe to retry.
 //   - modernc.org/sqlite: before 1.61.1 a commit ignores its context while it waits for a lock.
+//   - beevik/ntp: 1.4 does not report a truncated response as invalid.
 //   - hashicorp/raft, raft-wal, bbolt and go-zookeeper: the backends work around the
 //     behaviour of exactly these versions.
 
 require (
 	connectrpc.com/connect v1.19.1 // the generated code needs 1.19
-	github.com/beevik/ntp v1.4.3
 	github.com/go-co-op/gocron/v2 v2.16.1
 	github.com/go-sql-driver/mysql v1.9.3 // reports the real cause of a failed commit
 	github.com/hashicorp/consul/api v1.29.4
