@@ -446,6 +446,7 @@ func TestDowngradeWhileClosing(t *testing.T) {
 				wantLoss(t, err, dlm.ReasonClosed)
 			})
 			<-fault.Hit()
+			synctest.Wait()
 			if err := c.Close(t.Context()); err != nil {
 				t.Errorf("Close: %v", err)
 			}

@@ -232,6 +232,7 @@ func TestMultiInOneStepOfAnOwner(t *testing.T) {
 			var multi *dlm.MultiLock
 			wg.Go(func() { multi, _ = dlm.TryMulti(ctx, c.Manager, abc, ttl) })
 			<-fault.Hit()
+			synctest.Wait()
 			if l, err := c.TryLock(owner, "b", ttl); !errors.Is(err, dlm.ErrHeld) {
 				t.Errorf("a try meanwhile: %v, %v", l, err)
 			}
@@ -368,6 +369,7 @@ func TestMultiInOneStepRefusedLater(t *testing.T) {
 				}
 			})
 			<-fault.Hit()
+			synctest.Wait() // until the store has run the request
 			if _, err := other.ForceRelease(t.Context(), "b", 0); err != nil {
 				t.Error(err)
 			}
@@ -415,6 +417,7 @@ func TestMultiInOneStepWhileClosing(t *testing.T) {
 				}
 			})
 			<-fault.Hit()
+			synctest.Wait()
 			if err := c.Close(t.Context()); err != nil {
 				t.Errorf("Close: %v", err)
 			}
@@ -469,6 +472,7 @@ func TestMultiInOneStepLeftovers(t *testing.T) {
 			}
 		})
 		<-fault.Hit()
+		synctest.Wait() // until the store has run the request
 		if _, err := other.ForceRelease(t.Context(), "z", 0); err != nil {
 			t.Error(err)
 		}
