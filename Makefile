@@ -48,7 +48,7 @@ check-go: arch lint tidy
 servers: ## install the servers that the tests start, if they are missing; asks first
 	@scripts/install-servers.sh
 
-# A few tests need root, so only root must run them all.
+# A few tests need root. They may be skipped even in CI, where test-all runs as root.
 .PHONY: test
 test: ## the tests that need no server, with the race detector; about two minutes
 	[[ $$(id -u) == 0 ]] || unset CI; $(gotest) -count 1 -timeout 10m $$(go list ./... | grep -vE '/($(simulations))$$')

@@ -328,8 +328,8 @@ func TestPermissions(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			dir := filepath.Join(worldDir(t), "folder")
-			if err := errors.Join(os.Mkdir(dir, 0o700), os.Chown(dir, nobody, nobody)); err != nil {
-				drivertest.Skip(t, "only root can try this: %v", err)
+			if errors.Join(os.Mkdir(dir, 0o700), os.Chown(dir, nobody, nobody)) != nil {
+				drivertest.Skip(t, "needs root to give a file to another user")
 			}
 			path := filepath.Join(dir, "locks.db")
 			if err := c.make(t, path); err != nil {
@@ -386,7 +386,7 @@ func mount(t *testing.T, options string) string {
 	t.Helper()
 	dir := t.TempDir()
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, options+",mode=0700"); err != nil {
-		drivertest.Skip(t, "only root can try this: %v", err)
+		drivertest.Skip(t, "needs root to mount a file system: %v", err)
 	}
 	t.Cleanup(func() {
 		if err := unix.Unmount(dir, 0); err != nil {

@@ -6,12 +6,15 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strconv"
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/go-dlm/dlm/driver/drivertest"
 )
 
 // The scripts of a session. They report to the terminal, wherever their output goes.
@@ -315,6 +318,9 @@ func TestPipelineSuspendedForTooLong(t *testing.T) {
 
 func TestPipelineIntoLessKeepsRenewing(t *testing.T) {
 	t.Parallel()
+	if _, err := exec.LookPath("less"); err != nil {
+		drivertest.Skip(t, "less is not installed")
+	}
 	s := interactive(t, placement{line: "RUN | less -d"})
 	s.create(t, "long", "seq 1000 1999; exec sh command")
 	s.start("$DLM run --ttl 9s k -- sh long")

@@ -141,7 +141,7 @@ func TestSupersededClientCAsCauseNoWarning(t *testing.T) {
 	} {
 		files := validFiles(ca)
 		files["tls-client-ca"] += extra.PEM()
-		c, err := load(t, nil, files.write(t, t.TempDir())...)
+		c, err := load(t, nil, append(files.write(t, t.TempDir()), "--data-dir="+t.TempDir())...)
 		daemontest.Must(t, err)
 		daemontest.WantText(t, fmt.Sprint(c.Warnings()), want)
 	}

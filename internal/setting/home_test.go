@@ -10,7 +10,7 @@ import (
 func TestAccountHome(t *testing.T) {
 	account, err := user.Current()
 	if err != nil {
-		t.Fatal(err)
+		account = &user.User{} // as in a container that is given only a number
 	}
 	for home, want := range map[string]string{"": account.HomeDir, "/srv/app": account.HomeDir, t.TempDir(): ""} {
 		if got := setting.AccountHome(func(string) (string, bool) { return home, home != "" }); got != want {
