@@ -51,5 +51,9 @@ func (m Moment) CheckClaims(cluster string) *Refusal {
 	if len(claimants) == 0 || slices.Contains(claimants, cluster) {
 		return nil
 	}
-	return &Refusal{Cause: Claimed, Detail: "That cluster is " + slices.Min(claimants) + ".", Mergeable: m.alone()}
+	detail := "That cluster is " + slices.Min(claimants) + "."
+	if m.Cluster.ID != "" {
+		return &Refusal{Cause: ClaimedWithData, Detail: detail, Mergeable: true}
+	}
+	return &Refusal{Cause: Claimed, Detail: detail}
 }

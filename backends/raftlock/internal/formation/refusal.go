@@ -27,6 +27,7 @@ const (
 	NameTaken
 	ForeignPeer
 	Claimed
+	ClaimedWithData
 	Copy
 	Removed
 	Succeeded
@@ -51,6 +52,10 @@ const (
 // Advice that several causes share.
 const (
 	StartEmpty = "Stop this node. To use it again, start it on an empty data directory."
+
+	claimedText   = "another cluster has a member at its peer address"
+	claimedAdvice = " If that cluster has lost its majority, stop all its nodes and restore its backup. " +
+		"If this node is unrelated to it, remove that member and restart this node."
 
 	mergeAdvice = "If a peer is listed by mistake, correct the peer list. Otherwise start all nodes with the same peers, " +
 		"and keep the data of only one cluster, the largest. On each other node, wait until its log or status reports no leases, " +
@@ -89,10 +94,11 @@ var causes = [...]struct {
 			"To add a node, give it a name of its own.",
 	},
 	ForeignPeer: {conflict, ErrSplitCluster, "a listed peer belongs to another cluster", mergeAdvice},
-	Claimed: {
-		conflict, ErrSplitCluster, "another cluster has a member at its peer address",
-		"Restart this node with the members of that cluster as its peers. If that cluster has lost its majority, " +
-			"stop all its nodes and restore its backup. If this node is unrelated to it, remove that member and restart this node.",
+	Claimed:     {conflict, ErrSplitCluster, claimedText, "Restart this node with the members of that cluster as its peers." + claimedAdvice},
+	ClaimedWithData: { // a node cannot leave its cluster, so the right peers alone would not help
+		conflict, ErrSplitCluster, claimedText + ", but this node has data of its own",
+		"Wait until its log or status reports no leases. Then stop it, empty its data directory, " +
+			"and start it with the members of that cluster as its peers." + claimedAdvice,
 	},
 	Copy: {
 		conflict, ErrNoLeader, "it runs on a copy of the data directory of another member",
