@@ -12,6 +12,7 @@ import (
 
 	"github.com/go-dlm/dlm/backends/raftlock/internal/formation"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/peer"
+	"github.com/go-dlm/dlm/backends/raftlock/internal/storage"
 	"github.com/go-dlm/dlm/backends/raftlock/internal/wire"
 )
 
@@ -87,6 +88,32 @@ func (n *Node) advance(step func(formation.Moment)) error {
 		n.haltOnStorage(err)
 	}
 	return err
+}
+
+// recoverShrink looks for the removal of the other voters under an older release. It
+// must run before trackMemberTTL, whose record shows that a newer release has run.
+func (n *Node) recoverShrink() error {
+	if !consult(n, formation.Moment.MayHaveShrunk) {
+		return nil
+	}
+	snapshot, logged, err := n.store.Memberships()
+	if err != nil {
+		return err
+	}
+	past := formation.Past{Unrecorded: n.memberTTL.Load() == storage.MemberTTL{}}
+	for _, conf := range append(logged, snapshot.Configuration) {
+		for _, m := range membersOf(conf) {
+			past.HadOtherVoters = past.HadOtherVoters || m.Voter && m.ID != n.self.ID
+		}
+	}
+	if snapshot.ConfigurationIndex > 1 { // the first entry is the membership of the founders
+		for _, m := range membersOf(snapshot.Configuration) {
+			if m.ID == n.self.ID {
+				past.CompactedAddr = m.Addr
+			}
+		}
+	}
+	return n.advance(func(m formation.Moment) { m.RecoverShrink(past) })
 }
 
 func (n *Node) isForeign(info nodeInfo) bool {

@@ -16,8 +16,10 @@ import (
 type member = formation.Member
 
 // members returns the latest membership in this node's log.
-func (n *Node) members() (list []member) {
-	for _, s := range n.raft.GetConfiguration().Configuration().Servers {
+func (n *Node) members() []member { return membersOf(n.raft.GetConfiguration().Configuration()) }
+
+func membersOf(conf raft.Configuration) (list []member) {
+	for _, s := range conf.Servers {
 		list = append(list, member{Endpoint: engine.ParseEndpoint(s.Address), Voter: s.Suffrage == raft.Voter})
 	}
 	return list

@@ -124,6 +124,9 @@ func startOn(cfg Config, store *storage.Store, policy engine.Compaction) (*Node,
 	if err := cfg.checkClusterSize(len(n.members())); err != nil {
 		n.halt(err)
 	}
+	if err := n.recoverShrink(); err != nil {
+		n.haltOnStorage(err)
+	}
 	_ = n.advance(func(m formation.Moment) { n.refusal.store(m.Begin()) })
 	go n.run()
 	if err := n.Err(); err != nil {

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/go-dlm/dlm/backends/raftlock/internal/state"
+	"github.com/go-dlm/dlm/backends/raftlock/internal/storage"
 	"github.com/go-dlm/dlm/driver"
 )
 
@@ -328,6 +329,68 @@ func TestShrunkClusterDoesNotWaitForItsFormerPeers(t *testing.T) {
 		time.Sleep(time.Second)
 		c.wantRefusal(t, 0, foreignPeer)
 	})
+}
+
+// forgetRecords leaves what the first release with Raft stored.
+func (d *memDisk) forgetRecords(tb testing.TB) {
+	must(tb, d.Set(recordKey, nil))
+	must(tb, d.Set([]byte("MemberMaxTTL"), nil))
+}
+
+func TestShrinkUnderAnOlderReleaseIsRecovered(t *testing.T) {
+	shrink := func(c *testCluster) {
+		c.startAll()
+		for _, name := range []string{"n1", "n2"} {
+			must(c.tb, c.node(0).RemoveMember(c.tb.Context(), name))
+		}
+	}
+	runAlone := func(change func(*Config)) func(*testCluster) {
+		return func(c *testCluster) { waitReady(c.tb, c.start(0, change)) }
+	}
+	gainPort := func(c *testCluster) { c.runAlone(0); runAlone(withPeers())(c) }
+	for name, tc := range map[string]struct {
+		setup             func(*testCluster)
+		compact, recorded bool
+		then              func(*Config)
+		grants            bool
+	}{
+		"shrunk":                         {setup: shrink, grants: true},
+		"shrunk and compacted":           {setup: shrink, compact: true, grants: true},
+		"shrunk, and once added":         {setup: shrink, then: awaitAdd, grants: true},
+		"ran alone":                      {setup: runAlone(withoutPort)},
+		"ran alone and compacted":        {setup: runAlone(withoutPort), compact: true},
+		"had a port and compacted":       {setup: runAlone(withPeers()), compact: true},
+		"gained a port":                  {setup: gainPort},
+		"gained a port in a new release": {setup: gainPort, compact: true, recorded: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newCluster(t, 3)
+				tc.setup(c)
+				time.Sleep(time.Second)
+				if tc.compact {
+					grant(t, c.backend(0), "before", "o")
+					must(t, c.node(0).raft.Snapshot().Error())
+				}
+				c.killAll()
+				if !tc.recorded {
+					c.disks[0].forgetRecords(t)
+				}
+				if tc.then != nil {
+					c.configure = append(c.configure, tc.then)
+				}
+				for range 2 { // the first start decides for good
+					c.start(0)
+					if tc.grants {
+						grant(t, c.backend(0), storage.NewID(), "o")
+					} else {
+						c.wantRefusal(t, 0, silentPeer)
+					}
+					c.kill(0)
+				}
+			})
+		})
+	}
 }
 
 // clone copies a data directory.

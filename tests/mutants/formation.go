@@ -10,6 +10,13 @@ var formationMutants = []mutant{
 		pkg:  "./backends/raftlock", test: "^TestPauseIfEmpty$/^one_founder",
 	},
 	{
+		name: "formation/lone-node-taken-for-shrunk",
+		file: "backends/raftlock/internal/formation/record.go",
+		old:  "p.Unrecorded && p.CompactedAddr == m.Self.Addr",
+		new:  "p.Unrecorded",
+		pkg:  "./backends/raftlock", test: "^TestShrinkUnderAnOlderReleaseIsRecovered$/^ran_alone$",
+	},
+	{
 		name: "formation/permit-never-expires",
 		file: "internal/daemon/newcluster.go",
 		old:  "!now.Before(p.until)",

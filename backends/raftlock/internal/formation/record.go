@@ -49,6 +49,30 @@ func (m Moment) NoteShrink() {
 	m.Record.Former = m.Peers
 }
 
+// Past is what a data directory still shows of the node's earlier memberships.
+type Past struct {
+	// HadOtherVoters says that a membership in the log or the snapshot has another voter.
+	HadOtherVoters bool
+	// CompactedAddr is the node's address in the snapshot's membership. It is empty if
+	// there is no snapshot, or if the membership had never changed before it.
+	CompactedAddr string
+	// Unrecorded says that only releases without a [Record] have used the directory.
+	Unrecorded bool
+}
+
+// MayHaveShrunk reports whether [Moment.RecoverShrink] can have an effect.
+func (m Moment) MayHaveShrunk() bool { return m.alone() && !m.Standalone() && !m.Record.Shrunk }
+
+// RecoverShrink makes up for a [Moment.NoteShrink] that an older release did not store.
+// If a snapshot hides what the change of membership was, the node gets the benefit of
+// the doubt: it has been granting at this address, and an upgrade must not stop that.
+func (m Moment) RecoverShrink(p Past) {
+	hiddenChange := p.Unrecorded && p.CompactedAddr == m.Self.Addr
+	if m.MayHaveShrunk() && (p.HadOtherVoters || hiddenChange) {
+		m.NoteShrink()
+	}
+}
+
 // anyPeer stands for the address of a cluster that has dialled this node for a member.
 const anyPeer = ""
 

@@ -26,32 +26,38 @@ func Inspect(dir string) (id Identity, members int, err error) {
 		return id, 0, err
 	}
 	defer s.Close()
-	conf, err := latestConfiguration(dir, s.Log)
+	s.Snapshots = &snapshotStore{dir: filepath.Join(dir, snapshotsName)}
+	snapshot, logged, err := s.Memberships()
+	conf := snapshot.Configuration
+	if len(logged) > 0 {
+		conf = logged[len(logged)-1]
+	}
 	if err == nil && id.Cluster.ID == "" && len(conf.Servers) > 0 {
 		err = damagedf("there is a log, but %s is missing or names no cluster", identityName)
 	}
 	return id, len(conf.Servers), err
 }
 
-func latestConfiguration(dir string, log Log) (raft.Configuration, error) {
-	list, listErr := (&snapshotStore{dir: filepath.Join(dir, snapshotsName)}).List()
-	first, firstErr := log.FirstIndex()
-	last, lastErr := log.LastIndex()
+// Memberships returns the latest snapshot, or zero, and the memberships that the log has
+// after it, oldest first. The log must not be compacted meanwhile.
+func (s *Store) Memberships() (snapshot raft.SnapshotMeta, logged []raft.Configuration, err error) {
+	list, listErr := s.Snapshots.List()
+	first, firstErr := s.Log.FirstIndex()
+	last, lastErr := s.Log.LastIndex()
 	if err := errors.Join(listErr, firstErr, lastErr); err != nil {
-		return raft.Configuration{}, err
+		return snapshot, nil, err
 	}
-	var snapshot raft.SnapshotMeta
 	if len(list) > 0 {
 		snapshot = *list[0]
 	}
-	for i := last; i >= max(first, snapshot.Index+1); i-- {
+	for i := max(first, snapshot.Index+1); i <= last; i++ {
 		var entry raft.Log
-		if err := log.GetLog(i, &entry); err != nil {
-			return raft.Configuration{}, err
+		if err := s.Log.GetLog(i, &entry); err != nil {
+			return snapshot, nil, err
 		}
 		if entry.Type == raft.LogConfiguration {
-			return raft.DecodeConfiguration(entry.Data), nil
+			logged = append(logged, raft.DecodeConfiguration(entry.Data))
 		}
 	}
-	return snapshot.Configuration, nil
+	return snapshot, logged, nil
 }
