@@ -1,10 +1,10 @@
 # Three nodes on Kubernetes. It passes a server-side dry run, but has not run in a cluster.
 #
-# Set the image to one built from packaging/Dockerfile, and create a Secret "dlm":
+# Set the image to one built from packaging/Dockerfile. docs/runbooks/kubernetes.md creates
+# the Secret "dlm" with `dlm cluster init`. With your own CA, it needs:
 #   server.crt, server.key  for the DNS name dlm-client.NAMESPACE.svc
 #   peer.crt, peer.key      for the DNS name dlm-peer, as server and as client
 #   ca.crt, clients.yaml
-# Clients use dlms://dlm-client.NAMESPACE.svc?ca=ca.crt
 apiVersion: v1
 kind: Service
 metadata:

@@ -74,8 +74,9 @@ type Config struct {
 	// 1m and equal on all nodes, and defaults to 500ms.
 	HeartbeatTimeout time.Duration
 
-	// Restore is applied before the first grant when the cluster is created. It
-	// may stay set. The node stops if its cluster was created without it.
+	// Restore is applied before the first grant when the cluster is created. The
+	// node stops if its cluster was created without it. Remove it after use: it
+	// applies again if the directories are lost again, with a delay that may be too short.
 	Restore *Backup
 
 	// PauseIfEmpty makes a cluster that this node helps to create grant nothing for

@@ -24,5 +24,6 @@
 // heartbeat timeouts without a leader it fails with [ErrNoLeader]. A node whose
 // disk fails stops itself; see [Node.Done].
 //
-// docs/stores/raft.md describes operation, limits and stored formats.
+// docs/stores/raft.md describes operation and limits, and docs/adr/0019-raft.md the
+// design and the stored formats.
 package raftlock

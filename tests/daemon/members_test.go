@@ -87,21 +87,6 @@ func TestHostsThatRanAloneGrantNothingUntilMerged(t *testing.T) {
 	n3.cli("release", kept).wait(0)
 }
 
-// The host's first start has the packaged settings, so it creates a cluster of one.
-func TestAdviceToARebuiltMemberWorks(t *testing.T) {
-	t.Parallel()
-	hosts := newHosts(t, 3)
-	startHosts(hosts)
-	held := hosts[0].cli("acquire", "--ttl=1h", "k").wait(0)
-	rebuilt := hosts[2].stop().wipe().startAlone().stop().start(peersFlag(hosts...))
-	rebuilt.wantRefusal("this node has data of its own", "reports no leases. Then stop it, empty its data directory, and start it")
-	rebuilt.stderr.Await(t, "This node has no leases")
-	rebuilt.stop().wipe().start(peersFlag(hosts...)).ready()
-	wantStoredMembers(hosts...)
-	rebuilt.cli("release", held).wait(0)
-	rebuilt.cli("run", "--no-wait", "k", "--", "true").wait(0)
-}
-
 func TestStaleMemberElectsItsNewPeer(t *testing.T) {
 	t.Parallel()
 	hosts := newHosts(t, 4)

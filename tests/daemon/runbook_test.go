@@ -2,10 +2,14 @@ package daemon_test
 
 import (
 	"encoding/json"
+	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
+	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/go-dlm/dlm/tests/servers"
@@ -99,6 +103,70 @@ func TestRunbookMajorityLost(t *testing.T) {
 			}
 		})
 	}
+}
+
+// n2 is rebuilt, and starts once with the packaged file.
+func TestRunbookSplitCluster(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "split-cluster.md")
+	stillHeld := s.hold()
+	s.crash("10.0.0.2")
+	root, addr := filepath.Join(s.machines, "10.0.0.2"), freeAddr(t)
+	s.sh("ssh 10.0.0.2 'rm -r /var/lib/dlm/* /etc/dlm/*'").wait(0)
+	settings := strings.NewReplacer("127.0.0.1:7420", addr, "/var/lib/dlm", root+"/var/lib/dlm").Replace(packaged(t, "dlm.yaml"))
+	must(t, os.WriteFile(filepath.Join(root, "etc/dlm/dlm.yaml"), []byte(settings), 0o600))
+	s.start("10.0.0.2")
+	(&node{s.nodes["10.0.0.2"], addr}).ready()
+
+	s.next().wait(0)
+	s.nodes["10.0.0.2"].stderr.Await(t, "this node has data of its own.*This node has no leases")
+	s.next().wait(69, "This node has no leases", "empty its data directory")
+	s.next().wait(0)
+	s.voters()
+	s.crash("10.0.0.1")
+	s.token() // the rebuilt node votes
+	stillHeld()
+}
+
+// The pods are processes with the arguments of the StatefulSet.
+func TestRunbookKubernetes(t *testing.T) {
+	t.Parallel()
+	work, blocks := t.TempDir(), shellBlocks(t, "kubernetes.md")
+	apis, peers := []string{freeAddr(t), freeAddr(t), freeAddr(t)}, []string{freeAddr(t), freeAddr(t), freeAddr(t)}
+	sh := func(commands string) *process {
+		const kubectl = `kubectl() { if [[ $3 == create ]]; then cp -r "${7#--from-file=}" secret; fi; }`
+		commands = strings.ReplaceAll(commands, "localhost:7420?", strings.Replace(apis[0], "127.0.0.1", "localhost", 1)+"?timeout=30s&")
+		env := []string{"PATH=" + filepath.Dir(dlmPath) + ":" + os.Getenv("PATH"), "WORK=" + work}
+		return spawn(t, env, "bash", "-ec", kubectl+"\ncd $WORK\n"+commands)
+	}
+	startPods := func() (pods []*process) {
+		for i := range 3 {
+			manifest := strings.NewReplacer(
+				"$(POD_NAME).dlm:7421", peers[i], "$(POD_NAME)", fmt.Sprint("dlm-", i), "0.0.0.0:7421", peers[i], "=:7420", "="+apis[i],
+				"dlm-0.dlm:7421", peers[0], "dlm-1.dlm:7421", peers[1], "dlm-2.dlm:7421", peers[2],
+				"/etc/dlm", work+"/secret", "/var/lib/dlm", t.TempDir(),
+			).Replace(packaged(t, "statefulset.yaml"))
+			args := []string{"serve"}
+			for _, match := range regexp.MustCompile(`(?m)^ +- (--\S+)`).FindAllStringSubmatch(manifest, -1) {
+				args = append(args, match[1])
+			}
+			pods = append(pods, spawn(t, nil, dlmPath, args...))
+		}
+		for _, addr := range apis {
+			servers.Until(t, "the pod is ready", func() bool { return getTLS(t, addr, "/readyz", readFile(t, work, "locks/ca.crt"), "") == "ok\n" })
+		}
+		return pods
+	}
+
+	sh(blocks[0]).wait(0)
+	pods := startPods()
+	sh(blocks[1] + "dlm acquire --ttl=10m held").wait(0, "shortened the pause", "locked")
+	for _, pod := range pods {
+		pod.signal(syscall.SIGKILL).wait(-1)
+	}
+	startPods() // on new volumes
+	export, _, _ := strings.Cut(blocks[1], "\n")
+	endPause(func(args ...string) *process { return sh(export + "\ndlm --connect-timeout=30s " + strings.Join(args, " ")) })
 }
 
 func TestRunbookAddressesChanged(t *testing.T) {

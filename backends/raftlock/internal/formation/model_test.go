@@ -6,8 +6,10 @@ import (
 	"maps"
 	"math"
 	"math/rand/v2"
+	"os"
 	"runtime/debug"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/go-dlm/dlm/internal/longtest"
@@ -64,6 +66,18 @@ var exceptions = []struct {
 	{"it is in a larger cluster, and the two do not both list and reach each other", func(p pair) bool {
 		return !p.alone() && (!p.lists() || !p.at(p.y).lists(addrs[p.x]) || !p.inContact())
 	}},
+}
+
+func TestTheManualNamesEachException(t *testing.T) {
+	page, err := os.ReadFile("../../../../docs/stores/raft.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, e := range exceptions {
+		if !strings.Contains(string(page), "- "+e.name) {
+			t.Errorf("the page lacks %q", e.name)
+		}
+	}
 }
 
 // checker checks states, and counts the uses of each exception.
