@@ -57,6 +57,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses to grant locks"
 
+      - alert: DLMGrantsPaused
+        expr: dlm_raft_grants_paused_seconds > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has paused its grants"
+
       # The node sets the renewal time by the certificate's lifetime, so short-lived ones do not always fire.
       - alert: DLMCertificateExpiring
         expr: dlm_server_certificate_renewal_timestamp_seconds <= time()

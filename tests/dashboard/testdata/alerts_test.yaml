@@ -83,6 +83,17 @@ tests:
           - exp_labels: {instance: bad, severity: critical}
             exp_annotations: {summary: bad refuses to grant locks}
 
+  - interval: 1m
+    input_series:
+      - {series: 'dlm_raft_grants_paused_seconds{instance="bad"}', values: 0 86400 86340}
+      - {series: 'dlm_raft_grants_paused_seconds{instance="ended"}', values: 0 86400 0}
+    alert_rule_test:
+      - alertname: DLMGrantsPaused
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {instance: bad, severity: critical}
+            exp_annotations: {summary: bad has paused its grants}
+
   # The certificate of "renewed" lasts 12 minutes, and is replaced every 8.
   - interval: 1m
     input_series:
