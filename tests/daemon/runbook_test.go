@@ -160,13 +160,15 @@ func TestRunbookKubernetes(t *testing.T) {
 
 	sh(blocks[0]).wait(0)
 	pods := startPods()
-	sh(blocks[1] + "dlm acquire --ttl=10m held").wait(0, "shortened the pause", "locked")
+	sh(blocks[1]+"dlm acquire --ttl=10m held").wait(0, "shortened the pause", "locked")
 	for _, pod := range pods {
 		pod.signal(syscall.SIGKILL).wait(-1)
 	}
 	startPods() // on new volumes
 	export, _, _ := strings.Cut(blocks[1], "\n")
-	endPause(func(args ...string) *process { return sh(export + "\ndlm --connect-timeout=30s " + strings.Join(args, " ")) })
+	endPause(func(args ...string) *process {
+		return sh(export + "\ndlm --connect-timeout=30s " + strings.Join(args, " "))
+	})
 }
 
 func TestRunbookAddressesChanged(t *testing.T) {

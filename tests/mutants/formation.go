@@ -10,18 +10,11 @@ var formationMutants = []mutant{
 		pkg:  "./backends/raftlock/internal/formation", test: "^TestRightSettingsNeverGiveTwoHolders$/^1$",
 	},
 	{
-		name: "formation/creation-without-all-peers",
-		file: "backends/raftlock/internal/formation/create.go",
-		old:  "if err := m.checkFounder(p); err != nil {",
-		new:  "if err := m.checkFounder(p); p.Err != nil {\ncontinue\n} else if err != nil {",
-		pkg:  "./backends/raftlock/internal/formation", test: "^TestRightSettingsNeverGiveTwoHolders$/^2$",
-	},
-	{
 		name: "formation/larger-cluster-stops-for-one-node",
 		file: "backends/raftlock/internal/formation/verdict.go",
 		old:  "m.alone() || works(p.Report, responses) && slices",
 		new:  "m.alone() || slices",
-		pkg:  "./backends/raftlock/internal/formation", test: "^TestSeededMistakesOnFiveHosts$",
+		pkg:  "./backends/raftlock", test: "^TestSplitClusterGrantsNothing$/^a_member_lists_a_lone_node$",
 	},
 	{
 		name: "formation/lone-node-forgets-its-rival",

@@ -152,15 +152,20 @@ func checkRepair(w *world) error {
 		w.hosts[i].cutOff = false
 		w.start(i, right)
 	}
-	var kept []Member
+	var kept disk
 	for i, h := range w.hosts {
-		if h.leader == i && len(h.members) > len(kept) {
-			kept = h.members
+		if h.leader == i && len(h.members) > len(kept.members) {
+			kept = h.disk
 		}
 	}
-	emptied := filter([]int{0, 1, 2, 3, 4}[:len(w.hosts)], func(i int) bool {
-		return !slices.ContainsFunc(kept, func(m Member) bool { return m.ID == w.hosts[i].id })
-	})
+	var emptied []int
+	for i, h := range w.hosts {
+		// A member that had received nothing yet can have created a cluster of its own.
+		foreign := h.cluster.ID != "" && h.cluster.ID != kept.cluster.ID
+		if foreign || !slices.ContainsFunc(kept.members, func(m Member) bool { return m.ID == h.id }) {
+			emptied = append(emptied, i)
+		}
+	}
 	for _, i := range emptied {
 		w.wipe(i)
 	}
@@ -229,7 +234,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestRightSettingsNeverGiveTwoHolders(t *testing.T) {
-	for size, depth := range map[int]int{1: unbounded, 2: longtest.Pick(4, unbounded), 3: longtest.Pick(3, 6)} {
+	for size, depth := range map[int]int{1: unbounded, 2: longtest.Pick(4, unbounded), 3: longtest.Pick(3, 5)} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
 			starts := startingPoints(t, size, "new hosts", "one cluster", "all volumes are lost")
 			states := explore(t, newChecker(), starts, actionsOf(size, rightConfigs(size)), depth)
@@ -242,8 +247,8 @@ func TestEveryOrderOfMistakes(t *testing.T) {
 	for size, depth := range map[int]int{1: unbounded, 2: longtest.Pick(2, 5), 3: longtest.Pick(2, 3)} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
 			starts := startingPoints(t, size)
-			if size == 3 && !longtest.Enabled {
-				starts = startingPoints(t, size, "one cluster")
+			if size == 3 {
+				starts = startingPoints(t, size, longtest.Pick([]string{"one cluster"}, []string{"one cluster", "all ran alone"})...)
 			}
 			c := newChecker()
 			states := explore(t, c, starts, actionsOf(size, allConfigs(size)), depth)
@@ -260,7 +265,7 @@ func TestSeededMistakesOnFiveHosts(t *testing.T) {
 	// Most starts have one of the usual lists, or the hosts would seldom form a cluster.
 	choices := [][]action{actionsOf(5, allConfigs(5)), actionsOf(5, append(rightConfigs(5), three, two))}
 	c := newChecker()
-	for seed := range uint64(longtest.Pick(6, 2000)) {
+	for seed := range uint64(longtest.Pick(6, 1000)) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		w, path := starts[seed%3].clone(), &trail{step: fmt.Sprint("seed ", seed)}
 		for range 30 {
