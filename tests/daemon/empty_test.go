@@ -13,7 +13,7 @@ import (
 
 // endPause checks that nothing is granted, and ends the pause with the command that the refusal prints.
 func endPause(client func(args ...string) *process) {
-	refused := client("run", "--no-wait", "held", "--", "true")
+	refused := client("--connect-timeout=5s", "run", "--no-wait", "held", "--", "true") // it retries for that long
 	refused.t.Helper()
 	refused.wait(69, "grants are paused", "23h59m")
 	command := refused.stderr.Await(refused.t, "`dlm ([^`]*)`")

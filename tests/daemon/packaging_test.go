@@ -51,6 +51,7 @@ func TestDockerfileDefaultCommand(t *testing.T) {
 		t.Fatalf("without credentials it listens on %s", addr)
 	}
 	client := cli(t, "dlm://127.0.0.1"+port+"?timeout=30s")
+	(&node{p, "127.0.0.1" + port}).ready()
 	endPause(client) // the image cannot tell a new volume from the successor of a lost one
 	p.signal(syscall.SIGTERM).wait(0, "listening only on loopback", "dir="+volume+"/raft")
 
