@@ -22,7 +22,9 @@ scripts/node-tools.sh
 # The versions are set in a copy.
 stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
-tar -cf - -C clients --exclude node_modules --exclude dist --exclude build --exclude __pycache__ python typescript | tar -xf - -C "$stage"
+# Only files are listed, because tar fails if a directory changes meanwhile, as under a running test.
+(cd clients && find python typescript \( -name node_modules -o -name dist -o -name build -o -name '*_cache' -o -name __pycache__ \) -prune -o ! -type d -print) |
+	tar -cf - -C clients -T - | tar -xf - -C "$stage"
 ln -s "$PWD/clients/typescript/node_modules" "$stage/typescript"
 
 echo "dist: the Python and TypeScript clients"
