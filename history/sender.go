@@ -82,7 +82,9 @@ func (s *sender) loop(ctx context.Context) {
 			continue
 		}
 		pause = writePause
+		resting := time.Now()
 		s.rest(ctx)
+		s.noteFreeze(resting)
 	}
 }
 

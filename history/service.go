@@ -26,6 +26,15 @@ func (s *sender) noteDowntime(lastSign time.Time) {
 	}
 }
 
+// noteFreeze records a gap if a rest between two writes has taken far longer than it should,
+// as when the process was stopped. It compares wall clock times, which include a suspend.
+func (s *sender) noteFreeze(resting time.Time) {
+	now := time.Now().Round(0)
+	if s.isService() && now.Sub(resting) > 2*MaxHeartbeat {
+		s.r.Gap(Gap{Kind: GapOffline, From: resting, To: now})
+	}
+}
+
 func (s *sender) addSignOfLife(now time.Time, closing bool) {
 	if s.isService() && (closing || now.Sub(s.aliveAt) >= signInterval) {
 		s.aliveAt = now

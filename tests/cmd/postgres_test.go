@@ -62,6 +62,11 @@ func testPostgresJournal(t *testing.T, pg *servers.Postgres) {
 	if out := s.run(t, 0, "history", "k"); !regexp.MustCompile(` 3 +released `).MatchString(out) {
 		t.Errorf("history says %s", out)
 	}
+	pg.MustDo("postgres", "GRANT USAGE ON SCHEMA j TO worker; GRANT SELECT ON ALL TABLES IN SCHEMA j TO worker")
+	s.env = []string{"DLM_JOURNAL=" + pg.URLFor("worker", "pw", "postgres") + "&schema=j"}
+	if out := s.run(t, 78, "doctor", "--strict"); !regexp.MustCompile(`holds are not recorded.*permission denied`).MatchString(out) {
+		t.Errorf("for a role that may only read, doctor says %s", out)
+	}
 }
 
 func testPostgresURLForms(t *testing.T, pg *servers.Postgres, socketDir string) {

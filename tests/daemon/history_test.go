@@ -246,7 +246,7 @@ func TestOnlyTheHolderAmendsItsRecord(t *testing.T) {
 func TestHistoryOfAnOutage(t *testing.T) {
 	t.Parallel()
 	for _, store := range []string{"raft", "sqlite"} {
-		for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
+		for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL, syscall.SIGSTOP} {
 			t.Run(fmt.Sprint(store, "/", signal), func(t *testing.T) {
 				t.Parallel()
 				dir := t.TempDir()
@@ -256,17 +256,23 @@ func TestHistoryOfAnOutage(t *testing.T) {
 				}
 				n := serve(t, args...).ready()
 				run := cli(t, urlOf(n))
-				job := run("run", "--ttl=10s", "k", "--", "sh", "-c", "echo started; until [ -e "+dir+"/done ]; do sleep 0.1; done")
+				job := run("run", "--ttl=10s", "k", "--", "sh", "-c", `echo started; until [ -e "$0" ]; do sleep 0.1; done`, dir+"/done")
 				job.stdout.Await(t, "started")
 				run("history", "k").wait(0, " held ")
-				<-n.signal(signal).exited
-				outage := time.After(history.MaxHeartbeat + 2*time.Second) // a shorter one passes for a restart
+				length, resume := history.MaxHeartbeat+2*time.Second, func() { serve(t, args...).ready() } // a shorter one passes for a restart
+				if signal == syscall.SIGSTOP {
+					length, resume = 2*history.MaxHeartbeat+time.Second, func() { n.signal(syscall.SIGCONT) }
+					n.signal(signal)
+				} else {
+					<-n.signal(signal).exited
+				}
+				outage := time.After(length)
 				must(t, os.WriteFile(dir+"/done", nil, 0o600))
 				<-job.exited
 				during := time.Now()
 				<-outage
 
-				serve(t, args...).ready()
+				resume()
 				servers.Until(t, "the hold ends", func() bool { return !strings.Contains(run("history", "--json", "k").wait(0), `"outcome":"held"`) })
 				run("history", "k").wait(0, " ?     expired (presumed) ")
 				run("history", "--json", "--at", during.Format(time.RFC3339Nano), "k").wait(0, `"kind":"offline"`)

@@ -170,17 +170,29 @@ func (t *tracker) start(c *claim, lease driver.Lease) {
 }
 
 func (t *tracker) renewed(c *claim, lease driver.Lease, sent time.Time) {
-	// After a restart, the journal presumes an expiry by the TTL that it has. The first renewal
-	// of a provisional grant is left out, because an amendment lists even the shortest hold.
-	if h := &c.hold; lease.TTL > c.recordedTTL && sent.Sub(h.Start) >= time.Second {
-		c.recordedTTL = lease.TTL
-		t.sink.Amend(history.Hold{Key: h.Key, Token: h.Token, Owner: h.Owner, TTL: lease.TTL})
-	}
+	t.recordLongerLease(c, lease.TTL, sent)
 	c.hold.TTL, c.unconfirmed = lease.TTL, false
 	if due := sent.Add(lease.TTL - lease.Age); due.After(c.due) { // no store shortens a lease
 		c.elsewhere = time.Time{}
 		t.setDue(c, due, lease.TTL-lease.Age)
 	}
+}
+
+// recordLongerLease amends a hold that was renewed for longer than the TTL that the journal
+// has. If this daemon stops, the journal presumes the expiry from that TTL.
+func (t *tracker) recordLongerLease(c *claim, ttl time.Duration, sent time.Time) {
+	h := history.Hold{Key: c.hold.Key, Token: c.hold.Token, Owner: c.hold.Owner}
+	switch {
+	case ttl <= c.recordedTTL:
+		return
+	case sent.Sub(c.hold.Start) >= time.Second:
+		c.recordedTTL, h.TTL = ttl, ttl
+	case c.recordedTTL > t.window: // a minimum hold is extended once, right after its grant
+		h.Expires = sent.Add(ttl)
+	default: // a provisional grant is always renewed, and an amendment lists even the shortest hold
+		return
+	}
+	t.sink.Amend(h)
 }
 
 func (t *tracker) notified(e driver.Event) {

@@ -133,6 +133,10 @@ func TestEndsOfHolds(t *testing.T) {
 			f.extend(f.daemon, a, nil)
 			f.extend(f.daemon, a, nil)
 		}, "a amended; a expired 2m30s presumed"},
+		"minimum hold": {func(f *fixture, a driver.Lease) {
+			a.TTL = 5 * time.Minute
+			f.extend(f.daemon, a, nil)
+		}, "a amended; a expired 5m0s presumed"},
 		"late renewal": {func(f *fixture, a driver.Lease) {
 			time.Sleep(time.Minute + time.Millisecond)
 			f.extend(f.daemon, a, driver.ErrLost)
