@@ -50,6 +50,7 @@ func (s *sender) loop(ctx context.Context) {
 		s.await(ctx, r.wake, 0)
 	}
 	for pause := writePause; ; {
+		began := time.Now()
 		r.mu.Lock()
 		flushes, closed := r.flushes, r.closed
 		r.flushes = nil
@@ -82,9 +83,8 @@ func (s *sender) loop(ctx context.Context) {
 			continue
 		}
 		pause = writePause
-		resting := time.Now()
 		s.rest(ctx)
-		s.noteFreeze(resting)
+		s.noteFreeze(began)
 	}
 }
 

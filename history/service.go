@@ -26,12 +26,12 @@ func (s *sender) noteDowntime(lastSign time.Time) {
 	}
 }
 
-// noteFreeze records a gap if a rest between two writes has taken far longer than it should,
-// as when the process was stopped. It compares wall clock times, which include a suspend.
-func (s *sender) noteFreeze(resting time.Time) {
+// noteFreeze records a gap if a write and the rest after it have taken far longer than they
+// should, as when the process was stopped. It compares wall clock times, which include a suspend.
+func (s *sender) noteFreeze(began time.Time) {
 	now := time.Now().Round(0)
-	if s.isService() && now.Sub(resting) > 2*MaxHeartbeat {
-		s.r.Gap(Gap{Kind: GapOffline, From: resting, To: now})
+	if s.isService() && now.Sub(began) > 2*MaxHeartbeat {
+		s.r.Gap(Gap{Kind: GapOffline, From: began, To: now})
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -274,7 +275,10 @@ func TestHistoryOfAnOutage(t *testing.T) {
 
 				resume()
 				servers.Until(t, "the hold ends", func() bool { return !strings.Contains(run("history", "--json", "k").wait(0), `"outcome":"held"`) })
-				run("history", "k").wait(0, " ?     expired (presumed) ")
+				// A frozen daemon may still find the report in its socket.
+				if out := run("history", "k").wait(0); !regexp.MustCompile(` [?0] +expired \(presumed\) `).MatchString(out) {
+					t.Errorf("the history is:\n%s", out)
+				}
 				run("history", "--json", "--at", during.Format(time.RFC3339Nano), "k").wait(0, `"kind":"offline"`)
 			})
 		}
