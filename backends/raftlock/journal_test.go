@@ -156,7 +156,7 @@ func TestJournalLearnsOfAnOutage(t *testing.T) {
 			for i := range 3 {
 				c.kill(i)
 			}
-			time.Sleep(time.Minute)
+			time.Sleep(2 * minOutage)
 			for i := range 3 {
 				c.start(i)
 			}
@@ -170,16 +170,16 @@ func TestJournalLearnsOfAnOutage(t *testing.T) {
 		b, leases := c.backend(0), map[string]driver.Lease{}
 		for _, key := range []string{"silent", "renewed", "planned"} {
 			req := request(key, "a")
-			req.TTL = time.Minute
+			req.TTL = 4 * minOutage
 			lease, err := b.Acquire(t.Context(), req)
 			must(t, err)
 			leases[key] = lease
 		}
 		must(t, b.ReportHold(t.Context(), history.Hold{Key: "planned", Owner: "a", Token: leases["planned"].Token, Planned: true, ExitStatus: new(0)}))
-		time.Sleep(10 * time.Second) // nor is an idle holder an outage
+		time.Sleep(minOutage + time.Second) // nor is an idle holder an outage
 		from, to := outage()
 		must(t, extend(c.backend(0), leases["renewed"]))
-		time.Sleep(2 * time.Minute)
+		time.Sleep(5 * minOutage)
 
 		for i := range 3 {
 			j := js.of(t, c.node(i))
