@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"github.com/go-dlm/dlm/driver"
 )
 
 const (
@@ -64,6 +66,7 @@ func (m *Manager) close(ctx context.Context) error {
 	}
 	return errors.Join(
 		releaseEach(held.idle, func(g *grant) error { return m.releaseEnded(ctx, g) }),
+		m.reportKept(ctx, held.kept),
 		m.awaitCalls(ctx),
 		m.closeBackendAfter(ctx, held.sections),
 		m.events.drain(ctx),
@@ -73,6 +76,7 @@ func (m *Manager) close(ctx context.Context) error {
 // heldAtClose is what a manager held when it was closed.
 type heldAtClose struct {
 	idle       []*grant          // can be released at once
+	kept       []*grant          // the minimum holds of finished runs, which stay until they expire
 	sections   []*closingSection // protect a running function
 	endContext bool              // the context of Close ended with one of them
 }
@@ -99,9 +103,31 @@ func (m *Manager) endGrants(ctx context.Context) (held heldAtClose, ok bool) {
 			held.sections = append(held.sections, s.closing)
 		case !s.keep:
 			held.idle = append(held.idle, g)
+		case s.sections == 0:
+			held.kept = append(held.kept, g)
 		}
 	}
 	return held, true
+}
+
+// expiryReporter is a backend whose store keeps a history of its own.
+type expiryReporter interface {
+	ReportPlannedExpiry(context.Context, driver.Lease)
+}
+
+// reportKept tells such a store that leases are meant to expire, or it would record a loss
+// for each. It returns nil, because the locks do not depend on it.
+func (m *Manager) reportKept(ctx context.Context, kept []*grant) error {
+	store, ok := driver.As[expiryReporter](m.backend)
+	if !ok || len(kept) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, closeGrace)
+	defer cancel()
+	return releaseEach(kept, func(g *grant) error {
+		store.ReportPlannedExpiry(ctx, g.storeLease())
+		return nil
+	})
 }
 
 // awaitCalls waits for the calls in flight, which withdraw their requests, and

@@ -170,6 +170,13 @@ func (b *Backend) ReportHold(ctx context.Context, h history.Hold) error {
 	return b.historyError(ctx, n, err)
 }
 
+// ReportPlannedExpiry is [Backend.ReportHold] for a lease that is meant to run out. A manager
+// calls it when it closes during the minimum hold of a [dlm.Once].
+func (b *Backend) ReportPlannedExpiry(ctx context.Context, lease driver.Lease) {
+	// An older daemon has no history.
+	_ = b.ReportHold(ctx, history.Hold{Key: lease.Key, Token: lease.Token, Owner: lease.Owner, Planned: true})
+}
+
 // historyError is rpcError, but never retires the node: it may serve locks well.
 func (b *Backend) historyError(ctx context.Context, n *node, err error) error {
 	foreign, _ := errors.AsType[*foreignResponseError](err)

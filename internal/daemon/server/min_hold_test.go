@@ -1,6 +1,7 @@
 package server_test
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -46,5 +47,19 @@ func TestMinHoldIsRecognized(t *testing.T) {
 	f.grant(b, driver.Request{Key: "no manager", Owner: "o", TTL: time.Minute, Limit: 1, Enqueue: true})
 	if last.planned("no manager") {
 		t.Error("a request with a configured TTL counts as a minimum hold")
+	}
+}
+
+func TestCloseDuringMinHoldIsNoLoss(t *testing.T) {
+	t.Parallel()
+	f, last := startTracked(t)
+	m, err := dlm.NewManager(f.connect(""), nil)
+	must(t, err)
+	once, err := dlm.NewOnce(m, "job", time.Hour)
+	must(t, err)
+	must(t, once.Do(t.Context(), "tick", func(context.Context) error { return nil }))
+	must(t, m.Close(t.Context()))
+	if !last.planned("job@tick") {
+		t.Error("the daemon does not know that the lease is meant to expire")
 	}
 }
