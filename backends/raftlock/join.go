@@ -96,14 +96,25 @@ func (n *Node) advanceMembership() error {
 	case self.Endpoint != n.self && len(members) > 1:
 		return n.requestAdd(ctx, n.probeAll(ctx, members))
 	case !self.Voter:
-		if n.catchUp(ctx) != nil {
-			return errors.New("it has not caught up with the leader")
-		}
-		leader, _ := n.leader()
-		_, err := n.control(ctx, leader, controlRequest{Action: actionPromote, Member: n.self.ID})
-		return err
+		return n.requestPromotion(ctx)
 	}
 	return nil
+}
+
+// requestPromotion asks the leader for a vote, once this node has caught up.
+func (n *Node) requestPromotion(ctx context.Context) error {
+	if n.catchUp(ctx) != nil {
+		return errors.New("it has not caught up with the leader")
+	}
+	leader, _ := n.leader()
+	_, err := n.control(ctx, leader, controlRequest{Action: actionPromote, Member: n.self.ID})
+	if err == nil {
+		return nil
+	}
+	if r := consult(n, func(m formation.Moment) *refusal { return m.PromotionFailed(err) }); r != nil {
+		return r
+	}
+	return err
 }
 
 // createOrJoin carries out the plan of a node without a log.

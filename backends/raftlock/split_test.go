@@ -113,6 +113,17 @@ func TestSplitClusterGrantsNothing(t *testing.T) {
 			},
 			refusing: map[int]string{1: foreignPeer}, serving: []int{0, 2},
 		},
+		"a node is added to a lone one just before a conflict": {
+			setup: func(c *testCluster) {
+				c.runAlone(0, 1)
+				c.start(1, withPeers())
+				leader, joining := c.start(0), c.start(2, withPeers(0, 2))
+				time.Sleep(3 * time.Second)
+				must(c.tb, leader.raft.AddNonvoter(joining.self.RaftID(), joining.self.RaftAddr(), 0, 0).Error())
+				time.Sleep(3 * time.Second)
+			},
+			refusing: map[int]string{0: foreignPeer, 2: "gives it no vote"}, serving: []int{1},
+		},
 		"the peers are down": {
 			setup:    func(c *testCluster) { c.runAlone(0); c.start(0) },
 			refusing: map[int]string{0: silentPeer},

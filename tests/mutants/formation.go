@@ -31,6 +31,13 @@ var formationMutants = []mutant{
 		pkg:  "./backends/raftlock", test: "^TestShrinkUnderAnOlderReleaseIsRecovered$/^ran_alone$",
 	},
 	{
+		name: "formation/joining-node-bypasses-its-leader",
+		file: "backends/raftlock/internal/formation/verdict.go",
+		old:  "len(m.voters()) > 1",
+		new:  "len(m.voters()) > 0",
+		pkg:  "./backends/raftlock", test: "^TestSplitClusterGrantsNothing$/^a_node_is_added_to_a_lone_one",
+	},
+	{
 		name: "formation/permit-never-expires",
 		file: "internal/daemon/newcluster.go",
 		old:  "!now.Before(p.until)",

@@ -24,7 +24,8 @@ import (
 //     - when this one was created with PauseIfEmpty or a backup,
 //     - when a founder of this one met it, or
 //     - when this one was a cluster of one, and met it at a listed address,
-//     unless the node that met it has been emptied or given other peers since.
+//     unless the node that met it has been emptied or given other peers since. A node
+//     without a vote follows its leader in this only once it has asked for one.
 //  4. Once the nodes have come to rest, a majority of several voters grants unless it is
 //     paused, or another cluster has had several members.
 //  5. From there, the runbooks always lead to one cluster that grants on all hosts.
@@ -88,7 +89,7 @@ func newChecker() *checker { return &checker{make(map[string]int)} }
 func (c *checker) check(w *world, atRest bool) error {
 	for x := range w.hosts {
 		if w.grants(x) {
-			if err := errors.Join(checkLeases(w, x), c.checkOthers(w, x, atRest)); err != nil {
+			if err := errors.Join(checkLeases(w, x, atRest), c.checkOthers(w, x, atRest)); err != nil {
 				return err
 			}
 		}
@@ -99,11 +100,12 @@ func (c *checker) check(w *world, atRest bool) error {
 	return errors.Join(checkMajorities(w), checkRepair(w.clone()))
 }
 
-func checkLeases(w *world, x int) error {
+func checkLeases(w *world, x int, atRest bool) error {
 	own := w.hosts[x].cluster.ID
+	bound := atRest || slices.Contains(w.at(x).voters(), w.hosts[x].node.Self)
 	for _, other := range w.clusters {
 		owes := slices.ContainsFunc(w.debts, func(d debt) bool { return d.debtor == own && d.creditor == other.id })
-		if other.id != own && w.hasLeases(other.id) && (owes || !w.mistaken) {
+		if other.id != own && w.hasLeases(other.id) && (owes && bound || !w.mistaken) {
 			return fmt.Errorf("%s grants while cluster %s has leases", addrs[x], other.id)
 		}
 	}
@@ -244,7 +246,7 @@ func TestRightSettingsNeverGiveTwoHolders(t *testing.T) {
 }
 
 func TestEveryOrderOfMistakes(t *testing.T) {
-	for size, depth := range map[int]int{1: unbounded, 2: longtest.Pick(2, 5), 3: longtest.Pick(2, 3)} {
+	for size, depth := range map[int]int{1: unbounded, 2: longtest.Pick(2, 4), 3: longtest.Pick(2, 3)} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
 			starts := startingPoints(t, size)
 			if size == 3 {

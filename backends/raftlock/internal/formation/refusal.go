@@ -26,6 +26,7 @@ const (
 	DividedPeers
 	NameTaken
 	ForeignPeer
+	NotPromoted
 	Claimed
 	ClaimedWithData
 	Copy
@@ -94,7 +95,10 @@ var causes = [...]struct {
 			"To add a node, give it a name of its own.",
 	},
 	ForeignPeer: {conflict, ErrSplitCluster, "a listed peer belongs to another cluster", mergeAdvice},
-	Claimed:     {conflict, ErrSplitCluster, claimedText, "Restart this node with the members of that cluster as its peers." + claimedAdvice},
+	NotPromoted: {
+		conflict, ErrSplitCluster, "it is joining a cluster of one, which gives it no vote", "Follow the advice of that cluster's node.",
+	},
+	Claimed: {conflict, ErrSplitCluster, claimedText, "Restart this node with the members of that cluster as its peers." + claimedAdvice},
 	ClaimedWithData: { // a node cannot leave its cluster, so the right peers alone would not help
 		conflict, ErrSplitCluster, claimedText + ", but this node has data of its own",
 		"Wait until its log or status reports no leases. Then stop it, empty its data directory, " +

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -116,6 +117,15 @@ func (m Moment) CheckGrowth(responses []Response) *Refusal {
 		return nil
 	}
 	return r
+}
+
+// PromotionFailed returns the refusal of a node that was denied its vote, or nil. It
+// forwards its calls to the leader, so it must not grant what a cluster of one refuses.
+func (m Moment) PromotionFailed(reason error) *Refusal {
+	if len(m.voters()) > 1 {
+		return nil
+	}
+	return &Refusal{Cause: NotPromoted, Detail: "The leader reports: " + strings.TrimSuffix(reason.Error(), ".") + "."}
 }
 
 // detectCopy refuses if this node runs on a copy of the data directory of a running

@@ -324,7 +324,9 @@ func (w *world) observe(i int) []Response {
 	})
 	m.Observe(responses)
 	for _, p := range responses {
-		if hasCluster(p) && m.lists(p.Addr) {
+		// A halted node that sends no report leaves an earlier one in force.
+		informs := m.Cluster.ID == "" || !p.Halted || p.Remains != nil
+		if hasCluster(p) && m.lists(p.Addr) && informs {
 			w.meet(i, p.ClusterID)
 		}
 	}
@@ -356,10 +358,14 @@ func (w *world) advanceMembership(i int) {
 		return
 	}
 	voter := Member{h.node.Self, true}
-	if h.members[self] != voter && (h.members[self].Voter || w.mayGrow(h.leader)) {
+	switch {
+	case h.members[self] == voter:
+	case h.members[self].Voter || w.mayGrow(h.leader):
 		members := slices.Clone(h.members)
 		members[self] = voter
 		w.commit(h.leader, members)
+	default:
+		h.joinErr = w.at(i).PromotionFailed(errors.New("it admits no members"))
 	}
 }
 
