@@ -10,6 +10,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -405,6 +406,28 @@ func TestDiskFull(t *testing.T) {
 	}
 	defer closeBackend(t, b)
 	fill(t, b, func() error { return nil })
+}
+
+// The log must not fill a file system that has room for the locks.
+func TestSmallDisk(t *testing.T) {
+	for _, size := range []string{"512k", "1m", "3800k"} {
+		t.Run(size, func(t *testing.T) {
+			m, err := sqlitelock.NewLockManager(filepath.Join(mount(t, "size="+size), "locks.db"), nil, nil)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer m.Close(t.Context())
+			for i := range 400 {
+				l, err := m.TryLock(t.Context(), "k", time.Minute)
+				if err == nil {
+					err = l.Release(t.Context())
+				}
+				if err != nil {
+					t.Fatalf("pair %d: %v", i, err)
+				}
+			}
+		})
+	}
 }
 
 func TestRemoteFileSystems(t *testing.T) {

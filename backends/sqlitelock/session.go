@@ -7,8 +7,12 @@ import (
 	"fmt"
 	"net/url"
 	"os"
+	"path/filepath"
+	"slices"
 
 	"modernc.org/sqlite"
+
+	"github.com/go-dlm/dlm/internal/sqlitefile"
 )
 
 const (
@@ -22,13 +26,25 @@ const (
 var sessionPragmas = []string{
 	syncNormal,
 	"PRAGMA fullfsync = 1",
-	// Checkpoint the log at 4 MB, and truncate it to that size.
-	"PRAGMA wal_autocheckpoint = 1000",
-	"PRAGMA journal_size_limit = 4194304",
 	"PRAGMA temp_store = MEMORY",
 	// The file may be damaged or hostile.
 	"PRAGMA cell_size_check = 1",
 	"PRAGMA trusted_schema = 0",
+}
+
+// logPragmas limit the write-ahead log to 4 MB, or on a small file system such as /run/lock
+// to an eighth of the free space. At that size it is checkpointed, and begins again.
+func logPragmas(path string) []string {
+	const pageSize, minPages, maxPages = 4096, 16, 1000
+	pages := int64(maxPages)
+	if free, total, err := sqlitefile.DiskSpace(filepath.Dir(path)); err == nil && total > 0 {
+		pages = min(max(free/8/pageSize, minPages), maxPages)
+	}
+	return []string{
+		fmt.Sprint("PRAGMA wal_autocheckpoint = ", pages),
+		// A log that has grown further, beside a long read, is truncated. Each page has a header.
+		fmt.Sprint("PRAGMA journal_size_limit = ", pages*(pageSize+pageSize/20)),
+	}
 }
 
 // openDB returns a source of connections to a file. It keeps no idle ones.
@@ -66,7 +82,7 @@ func (b *Backend) connect(ctx context.Context) (*session, error) {
 		return nil, err
 	}
 	err = b.run(ctx, s, func(q *statements) {
-		for _, pragma := range sessionPragmas {
+		for _, pragma := range slices.Concat(sessionPragmas, logPragmas(b.path)) {
 			q.exec(pragma)
 		}
 	})
