@@ -116,7 +116,8 @@ func clusterToJSON(s *dlmv1.StatusResponse) clusterJSON {
 func writeClusterTable(w io.Writer, s *dlmv1.StatusResponse) error {
 	fmt.Fprintf(w, "cluster %s: term %d, %d held, %d waiting\n", quote(s.ClusterId), s.Term, s.Locks, s.Waiters)
 	if paused := s.GrantsPaused.AsDuration(); paused > 0 {
-		fmt.Fprintf(w, "grants are paused for %v, while an earlier cluster's leases run out\n", round(paused))
+		fmt.Fprintf(w, "grants are paused for %v, while an earlier cluster's leases run out; "+
+			"if none of its holders can still be working, `dlm cluster shorten-pause 0s` ends the pause\n", round(paused))
 	}
 	t := newTable(w, "NAME", "ID", "PEER ADDRESS", "ROLE", "LAG", "STATE")
 	for _, m := range s.Members {

@@ -205,11 +205,15 @@ func (j *job) environ() []string {
 	// The deadline is a moment on the monotonic clock; the command gets what
 	// the wall clock will show then.
 	deadline := time.Now().Add(time.Until(j.lock.Deadline())).UTC()
+	held := slices.Clone(j.enclosing)
+	if !j.opts.leaveRunning { // otherwise a descendant may wait for the key, since dlm does not wait for it
+		held = append(held, j.lock.Value)
+	}
 	vars := []string{
 		"DLM_KEY=" + j.key,
 		"DLM_TOKEN=" + strconv.FormatInt(j.lock.Token, 10),
 		"DLM_DEADLINE=" + deadline.Format(time.RFC3339Nano),
-		envHeld + "=" + strings.Join(append(slices.Clone(j.enclosing), j.lock.Value), " "),
+		envHeld + "=" + strings.Join(held, " "),
 		envParentStore + "=" + j.store.String(),
 	}
 	if j.app.journalURL != "" {

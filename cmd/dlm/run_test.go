@@ -425,6 +425,19 @@ func TestRunClose(t *testing.T) {
 	}
 }
 
+func TestRunCloseLetsADescendantWait(t *testing.T) {
+	t.Parallel()
+	store := newStore(t)
+	p := prepare(t, store, "run", "-o", "k", "sh", "-c", `"$0" run k sh -c 'echo inner >&2' & read line`, binary())
+	stdin, err := p.StdinPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	p.start().says("waiting for")
+	stdin.Close()
+	p.says("inner")
+}
+
 // What the command leaves behind is gone before the lock is free.
 func TestRunLeftovers(t *testing.T) {
 	t.Parallel()

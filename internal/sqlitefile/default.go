@@ -40,6 +40,9 @@ func NewDefault(file string, env dlmurl.Env) Default {
 // Announce lets the user's other processes find the file, which must exist. It removes links
 // to files that are gone. Errors are ignored: the locks work without a writable home.
 func (d Default) Announce() {
+	if info, err := os.Stat(d.file); err != nil || !ownedByUser(info) {
+		return // root is using another user's file
+	}
 	for _, home := range d.homes {
 		for _, link := range d.links(home) {
 			if _, err := os.Stat(link); os.IsNotExist(err) {

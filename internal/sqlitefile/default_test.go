@@ -9,6 +9,7 @@ import (
 
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/internal/setting"
+	"github.com/go-dlm/dlm/internal/testskip"
 )
 
 func must(t *testing.T, err error) {
@@ -78,6 +79,17 @@ func TestDeletedDefaultFileIsForgotten(t *testing.T) {
 	d := start(t, root, "HOME=@/account")
 	if others, links := d.Others(), d.links(root+"/account"); len(others)+len(links) > 0 {
 		t.Errorf("found %q and the links %q", others, links)
+	}
+}
+
+func TestAnotherUsersFileIsNotRoots(t *testing.T) {
+	root := newAccount(t)
+	if os.Chown(root+"/other", 60001, 60001) != nil {
+		testskip.Skip(t, "needs root to give a file to another user")
+	}
+	start(t, root, "HOME=@/other")
+	if others := start(t, root, "HOME=@/account").Others(); len(others) > 0 {
+		t.Errorf("root is warned of %q", others)
 	}
 }
 
