@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/redis/go-redis/v9"
 
@@ -165,11 +166,13 @@ func firstReply(err error) error {
 }
 
 // scriptLocation precedes the cause in an error from inside a script.
-var scriptLocation = regexp.MustCompile(`^(?:Error running script .*)?@?user_script: ?\d+: -?(?:ERR )?`)
+var scriptLocation = sync.OnceValue(func() *regexp.Regexp {
+	return regexp.MustCompile(`^(?:Error running script .*)?@?user_script: ?\d+: -?(?:ERR )?`)
+})
 
 func classifyRefusal(err error, message string) error {
 	wrapped := fmt.Errorf("redislock: %w", err)
-	switch text := scriptLocation.ReplaceAllString(message, ""); {
+	switch text := scriptLocation().ReplaceAllString(message, ""); {
 	case startsWith(text, "max number of clients"):
 		return storeerr.NotApplied(fmt.Errorf("%w; raise the server's maxclients, or close other connections", wrapped))
 	case startsWith(text, "NOSCRIPT", "LOADING", "NOREPLICAS", "MISCONF", "BUSY "),

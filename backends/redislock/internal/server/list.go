@@ -98,7 +98,8 @@ func (c *Conn) scanInUse(ctx context.Context, node sender, clock *serverclock.Cl
 	names, err := await(ctx, func() (names []string, _ error) {
 		for cursor := "0"; ; {
 			value, err := c.database.send(ctx, node, func(to sender) *redis.Cmd {
-				return to.Eval(ctx, scanScript.source, routingKey, cursor, pattern, clock.Bound().String())
+				source, _ := scanScript.text()
+				return to.Eval(ctx, source, routingKey, cursor, pattern, clock.Bound().String())
 			})
 			if err != nil {
 				return nil, err

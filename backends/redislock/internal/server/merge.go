@@ -11,8 +11,10 @@ import (
 // The prelude is a part of the script that then runs only once. A cancellable script
 // must return a grant as an integer, and any other script a status.
 func (s *Script) Mergeable(prelude *Script) *Script {
-	body := strings.Replace(s.body, prelude.body, "", 1)
-	s.merged = newScript(prelude.body+"local function run(KEYS, ARGV)\n"+body+"end\n"+readLua(lua, "merge"), false)
+	s.merged = &Script{body: func() string {
+		body := strings.Replace(s.body(), prelude.body(), "", 1)
+		return prelude.body() + "local function run(KEYS, ARGV)\n" + body + "end\n" + readLua(lua, "merge")
+	}}
 	return s
 }
 

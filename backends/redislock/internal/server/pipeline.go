@@ -143,9 +143,10 @@ func execute(ctx context.Context, pipe redis.Pipeliner) (err error) {
 }
 
 func (r *request) commandArgs(withSource bool, bound any) []any {
-	args := append(make([]any, 0, 6+len(r.Keys)+len(r.Args)), "evalsha", r.Script.sha, len(r.Keys))
+	source, sha := r.Script.text()
+	args := append(make([]any, 0, 6+len(r.Keys)+len(r.Args)), "evalsha", sha, len(r.Keys))
 	if withSource {
-		args[0], args[1] = "eval", r.Script.source
+		args[0], args[1] = "eval", source
 	}
 	for _, key := range r.Keys {
 		args = append(args, key)

@@ -5,6 +5,7 @@ import (
 	"embed"
 	"fmt"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
@@ -16,20 +17,24 @@ var lua embed.FS
 var (
 	cancelScript = NewScript(lua, "cancel")
 	// probeScript lacks the clock's code, because it must also run if TIME is denied.
-	probeScript = scriptOf(readLua(lua, "probe"))
+	probeScript = &Script{body: func() string { return readLua(lua, "probe") }, untimed: true}
 )
 
-// Script is a Lua program that the server caches under its SHA-1.
+// Script is a Lua program that the server caches under its SHA-1. Its text is put together
+// at its first use, so that a program pays nothing at start-up for scripts that it never runs.
 type Script struct {
-	body        string
-	source, sha string // of the body with the clock's code around it
+	body        func() string
+	untimed     bool // the clock's code does not surround the body
 	cancellable bool
 	merged      *Script // nil unless the script is mergeable
+
+	once        sync.Once
+	source, sha string // see text
 }
 
-// NewScript concatenates the files lua/PART.lua. It panics if one is missing.
+// NewScript concatenates the files lua/PART.lua. Its first use panics if one is missing.
 func NewScript(files embed.FS, parts ...string) *Script {
-	return newScript(readLua(files, parts...), false)
+	return &Script{body: func() string { return readLua(files, parts...) }}
 }
 
 func readLua(files embed.FS, parts ...string) string {
@@ -47,17 +52,19 @@ func readLua(files embed.FS, parts ...string) string {
 // Cancellable returns the script with a check for cancelled requests before it. Every
 // script that can create a grant or a ticket needs it.
 func (s *Script) Cancellable() *Script {
-	return newScript(readLua(lua, "cancellable")+s.body, true)
+	return &Script{body: func() string { return readLua(lua, "cancellable") + s.body() }, cancellable: true}
 }
 
-func newScript(body string, cancellable bool) *Script {
-	s := scriptOf(readLua(lua, "clock") + "local function main()\n" + body + "end\n" + readLua(lua, "clock_reply"))
-	s.body, s.cancellable = body, cancellable
-	return s
-}
-
-func scriptOf(source string) *Script {
-	return &Script{source: source, sha: fmt.Sprintf("%x", sha1.Sum([]byte(source)))}
+// text returns the whole program and its SHA-1.
+func (s *Script) text() (source, sha string) {
+	s.once.Do(func() {
+		s.source = s.body()
+		if !s.untimed {
+			s.source = readLua(lua, "clock") + "local function main()\n" + s.source + "end\n" + readLua(lua, "clock_reply")
+		}
+		s.sha = fmt.Sprintf("%x", sha1.Sum([]byte(s.source)))
+	})
+	return s.source, s.sha
 }
 
 // Micros converts a script argument. It rounds up, so that no lease is shorter than promised.
