@@ -12,7 +12,7 @@ import (
 // created, plus the time that the machine has been suspended since then.
 type instant = lease.Instant
 
-// clock is a manager's clock. It never reads the wall clock.
+// clock is a manager's clock. A step of the wall clock does not move it.
 type clock struct {
 	base time.Time
 	// suspended returns how long the machine has been suspended since it booted. It is
@@ -20,8 +20,8 @@ type clock struct {
 	suspended func() time.Duration
 	asleep    time.Duration // suspended() at base
 
-	// Calling suspended costs system calls. These cache the last result of slept, and
-	// its time as time.Since(base).
+	// Calling suspended takes a mutex, and at times system calls. These cache the last
+	// result of slept, and its time as time.Since(base).
 	lastSlept, lastRead *atomic.Int64
 }
 

@@ -19,20 +19,24 @@ var Total = func() func() time.Duration {
 	if _, ok := readClock(clockBoottime); !ok {
 		return nil
 	}
-	return func() time.Duration {
-		var least time.Duration
-		for range 3 {
-			before, _ := readClock(clockMonotonic)
-			boot, _ := readClock(clockBoottime)
-			after, _ := readClock(clockMonotonic)
-			least = max(least, boot-after)
-			if after-before < time.Millisecond {
-				break
-			}
-		}
-		return least
-	}
+	c := &cache{read: readTotal}
+	return func() time.Duration { return c.at(currentMoment()) }
 }()
+
+// readTotal makes three system calls, and repeats them if it was interrupted in between.
+func readTotal() time.Duration {
+	var least time.Duration
+	for range 3 {
+		before, _ := readClock(clockMonotonic)
+		boot, _ := readClock(clockBoottime)
+		after, _ := readClock(clockMonotonic)
+		least = max(least, boot-after)
+		if after-before < time.Millisecond-freshness {
+			break
+		}
+	}
+	return least
+}
 
 func readClock(id uintptr) (time.Duration, bool) {
 	var ts syscall.Timespec
