@@ -8,12 +8,10 @@ import (
 	"log"
 	"os"
 
-	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
 	"github.com/go-dlm/dlm/internal/verify"
 )
 
 func main() {
-	supervise.Init()
 	verify.ServeIfClient(verify.OpenURL)
 	// The backends and net/http warn through the standard logger. Make that look like dlm's own messages.
 	log.SetFlags(0)

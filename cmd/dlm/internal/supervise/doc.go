@@ -52,7 +52,7 @@
 //
 // # Rules for callers
 //
-// The first statement of main must be [Init]. If the shim dies, the caller takes
-// all its children for descendants of the command. It then also kills and reaps any
-// that it has started by other means, such as a credential plugin.
+// A shim never reaches main: it runs while this package is initialized. If the shim
+// dies, the caller takes all its children for descendants of the command. It then also
+// kills and reaps any that it has started by other means, such as a credential plugin.
 package supervise

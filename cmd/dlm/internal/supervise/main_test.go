@@ -22,7 +22,6 @@ import (
 
 // The test binary plays all parts: caller, shim and command.
 func TestMain(m *testing.M) {
-	supervise.Init()
 	proctest.Init()
 	if len(os.Args) > 2 && os.Args[1] == "caller" {
 		caller(os.Args[2])

@@ -27,9 +27,10 @@ const (
 	maxKillTick = time.Second
 )
 
-// Init must be the first thing that main does. It returns, unless this process
-// is a shim or a [Witness]: then it does the work of one, and ends the process.
-func Init() {
+// init returns, unless this process is a shim or a [Witness]: then it does the work of
+// one, and ends the process. Were main to call it, each of them would first initialize
+// the clients of all stores, which takes longer than the rest of a short run.
+func init() {
 	if len(os.Args) > 1 && os.Args[1] == shimArg {
 		os.Exit(shimMain(os.Args[2:]))
 	}
