@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -115,13 +116,14 @@ func (d *driver) spawn(ctx context.Context, r *row, w workload) (m measurement, 
 	}
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, self, childArgs(d.set.store, r, w, d.set.scale, list)...)
+	cmd := exec.CommandContext(ctx, cmp.Or(r.program, self), childArgs(d.set.store, r, w, d.set.scale, list)...)
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	err = cmd.Run()
 	if err == nil {
 		err = json.Unmarshal(stdout.Bytes(), &m)
 	}
+	m.Row = r.name
 	if err != nil {
 		err = fmt.Errorf("%w: %.500s", err, stderr.String())
 	}
@@ -130,7 +132,7 @@ func (d *driver) spawn(ctx context.Context, r *row, w workload) (m measurement, 
 
 func childArgs(s *store, r *row, w workload, scale float64, list []server) []string {
 	return []string{
-		childCommand, "-b", s.name, "-row", r.name, "-w", strconv.Itoa(int(w)),
+		childCommand, "-b", s.name, "-row", strings.TrimSuffix(r.name, beforeSuffix), "-w", strconv.Itoa(int(w)),
 		"-scale", fmt.Sprint(scale), "-servers", formatServers(list),
 	}
 }

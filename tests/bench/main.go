@@ -4,6 +4,8 @@
 //
 //	go run ./tests/bench -b redis -w 1,2 -json bench.json
 //	go run ./tests/bench -b etcd -w 3 -only dlm-*,mutex
+//	go run ./tests/bench -b mysql -w 3 -before ../old/bin/bench
+//	go run ./tests/bench startup ../old/bin/dlm bin/dlm
 //	go run ./tests/bench released -b redis,sqlite -json released.json
 //	go run ./tests/bench scale -clients 1000 -locks 100000 -ttl 30s
 //	go run ./tests/bench overload -b raft,etcd -callers 64,5000
@@ -28,6 +30,7 @@
 // The store "raft" builds the dlm command from this source. To measure another
 // version of the server, set DLM_BENCH_SERVER to the path of its binary.
 //
+// The subcommand "startup" compares the CPU time of "dlm run k -- true" between builds.
 // The subcommand "released" measures what remains of keys that are no longer in use.
 // The subcommand "scale" measures a Raft cluster with many clients and locks.
 // The subcommand "overload" measures pairs against callers, beside a process that holds locks.
@@ -135,6 +138,7 @@ func parse(args []string, stderr io.Writer) (*settings, error) {
 	patterns := flags.String("only", "", "measure these rows only: names, or patterns such as dlm-*, with commas")
 	flags.Float64Var(&set.scale, "scale", 1, "shorten the workloads by this factor, for a first look")
 	flags.StringVar(&set.json, "json", "", "write everything that was measured to this `file`")
+	before := flags.String("before", "", "also measure the dlm-* rows with this `program`, another build of bench")
 	flags.BoolVar(&set.list, "list", false, "list the rows and measure nothing")
 	if err := flags.Parse(args); err != nil {
 		if errors.Is(err, flag.ErrHelp) {
@@ -149,6 +153,9 @@ func parse(args []string, stderr io.Writer) (*settings, error) {
 	if err != nil {
 		fmt.Fprintln(stderr, "bench:", err)
 		return nil, errUsage
+	}
+	if *before != "" {
+		set.rows = withBefore(set.rows, *before)
 	}
 	return set, nil
 }
@@ -224,6 +231,9 @@ func match(rows []row, patterns string) ([]row, error) {
 func parent(ctx context.Context, args []string, tb servers.TB, stdout, stderr io.Writer) error {
 	if len(args) > 0 && args[0] == publishCommand {
 		return publish(args[1:])
+	}
+	if len(args) > 0 && args[0] == startupCommand {
+		return measureStartup(ctx, args[1:], stdout, stderr)
 	}
 	if len(args) > 0 && args[0] == releasedCommand {
 		return measureReleased(ctx, args[1:], tb, stdout, stderr)

@@ -25,6 +25,11 @@ func init() {
 					open:     openMySQLPing,
 				},
 				{
+					name: "update-floor", workloads: []workload{w1, w2},
+					settings: "floor: one UPDATE of a row of each goroutine, pool of 16; one commit to disk, no release",
+					open:     openMySQLUpdate,
+				},
+				{
 					name: "get-lock-floor", workloads: []workload{w1, w2, w3, w7},
 					settings: "floor without a lease, a token or a write to disk: GET_LOCK and RELEASE_LOCK; a connection for each goroutine",
 					open:     openGetLock,
@@ -40,9 +45,13 @@ func init() {
 					open:     openDLM(16, newMySQLManager),
 				},
 			},
-			unit:    "statements",
-			floors:  map[workload]string{w1: "get-lock-floor", w2: "get-lock-floor", w3: "get-lock-floor"},
-			targets: []target{{w1, ours, "sent", "", bound{}}}, // of new keys
+			unit:   "statements",
+			floors: map[workload]string{w1: "get-lock-floor", w2: "get-lock-floor", w3: "get-lock-floor"},
+			targets: []target{
+				{w1, ours, "sent", "", bound{}}, // of new keys
+				{w1, ours, "sameP50", "update-floor", bound{}},
+				{w3, ours + "-x16", "gapP50", "", atMost(15_000)},
+			},
 			start: func(tb servers.TB) map[string][]server {
 				s := start(tb, servers.OnDisk, "--innodb-buffer-pool-size=128M", "--loose-innodb-redo-log-capacity=100M", "--innodb-log-file-size=96M")
 				return map[string][]server{"": {{addr: s.Addr(), pid: s.Pid()}}}
@@ -94,6 +103,25 @@ func openMySQLPing(ctx context.Context, cfg openConfig) (locker, error) {
 	db, err := newMySQLPool(ctx, cfg.addrs[0], min(cfg.workers, mysqlPool))
 	return pingFloor(func(ctx context.Context, _ int) error {
 		return db.QueryRowContext(ctx, "SELECT 1").Scan(new(int))
+	}), err
+}
+
+// openMySQLUpdate returns the least that a step with a durable token costs.
+func openMySQLUpdate(ctx context.Context, cfg openConfig) (locker, error) {
+	db, err := newMySQLPool(ctx, cfg.addrs[0], min(cfg.workers, mysqlPool))
+	if err != nil {
+		return nil, err
+	}
+	if _, err := db.ExecContext(ctx, "CREATE TABLE IF NOT EXISTS update_floor (worker INT PRIMARY KEY, token BIGINT NOT NULL)"); err != nil {
+		return nil, err
+	}
+	err = each(cfg.workers, mysqlPool, func(worker int) error {
+		_, err := db.ExecContext(ctx, "INSERT IGNORE INTO update_floor VALUES (?, 0)", worker)
+		return err
+	})
+	return pingFloor(func(ctx context.Context, worker int) error {
+		_, err := db.ExecContext(ctx, "UPDATE update_floor SET token = token + 1 WHERE worker = ?", worker)
+		return err
 	}), err
 }
 

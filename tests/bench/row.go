@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -66,6 +67,24 @@ type row struct {
 	// holdByTry makes W5 take its locks with TryLock rather than Lock.
 	holdByTry bool
 	open      opener
+	// program is the build of this command that measures the row, or empty for this one.
+	program string
+}
+
+// beforeSuffix ends the name of a row that another build measures.
+const beforeSuffix = "@before"
+
+// withBefore adds a copy of each of this project's rows, for program to measure.
+func withBefore(rows []row, program string) (all []row) {
+	for _, r := range rows {
+		if strings.HasPrefix(r.name, "dlm-") {
+			before := r
+			before.name, before.program = r.name+beforeSuffix, program
+			all = append(all, before)
+		}
+		all = append(all, r)
+	}
+	return all
 }
 
 func (r *row) in(w workload) bool { return slices.Contains(r.workloads, w) }
