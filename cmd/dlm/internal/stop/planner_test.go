@@ -59,10 +59,11 @@ func TestScheduleFitsTheTimeLeft(t *testing.T) {
 		{30 * sec, 0, 29699 * ms, schedule(19699*ms, 27699*ms, 28699*ms), 10699 * ms},
 		{30 * sec, 15 * sec, 29699 * ms, schedule(14699*ms, 27699*ms, 28699*ms), 5699 * ms},
 		{30 * sec, 0, 25 * sec, schedule(16500*ms, 23*sec, 24*sec), 7500 * ms},
-		{30 * sec, 0, 8 * sec, schedule(5280*ms, 7320*ms, 7660*ms), 500 * ms},
+		{30 * sec, 0, 14 * sec, schedule(9875*ms, 12810*ms, 13405*ms), 875 * ms},
+		{30 * sec, 0, 8 * sec, schedule(6368*ms, 7320*ms, 7660*ms), 500 * ms},
 		{30 * sec, 3 * sec, 8 * sec, schedule(5*sec, 7320*ms, 7660*ms), 500 * ms},
 		{30 * sec, 15 * sec, 8 * sec, schedule(3920*ms, 7320*ms, 7660*ms), 500 * ms},
-		{time.Hour, 0, 8 * sec, schedule(5280*ms, 7320*ms, 7660*ms), 500 * ms},
+		{time.Hour, 0, 8 * sec, schedule(6368*ms, 7320*ms, 7660*ms), 500 * ms},
 		{time.Hour, 20 * time.Minute, 8 * sec, schedule(3920*ms, 7320*ms, 7660*ms), 500 * ms},
 		{30 * sec, 15 * sec, 0, schedule(0, 0, 0), 0},
 	} {

@@ -5,6 +5,8 @@ import "time"
 const (
 	maxGrace = 10 * time.Second
 	maxLead  = 2 * time.Second
+	// maxStall is the longest stall of the store for which the default grace is shortened.
+	maxStall = 9 * time.Second
 )
 
 // Policy sets how long before a lock's deadline its command is stopped.
@@ -37,7 +39,13 @@ func NewPolicy(ttl, grace time.Duration) Policy {
 func (p Policy) Within(left time.Duration) Policy {
 	// The added fiftieth makes up for the drift margin, which every deadline lacks.
 	ttl := min(p.ttl, max(left+left/50, 0))
-	return NewPolicy(ttl, min(p.requested, ttl/2))
+	within := NewPolicy(ttl, min(p.requested, ttl/2))
+	if p.requested == 0 && ttl < p.ttl {
+		// The default grace gives way to the stall that RenewAfter aims at, down to a fifth of the time.
+		spare := left - left/16 - min(p.ttl/10*3, maxStall)
+		within.Grace = min(within.Grace, max(spare, ttl/5))
+	}
+	return within
 }
 
 // RenewAfter returns how soon after a renewal that left this much time the next one must
