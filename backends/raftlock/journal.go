@@ -40,6 +40,8 @@ type holdRecorder struct {
 
 	restored bool      // the journal has yet to learn that the state came from a snapshot
 	latest   time.Time // of the last entry
+	// pauseBegan is zero unless grants are paused. The journal then has a gap up to pauseNoted.
+	pauseBegan, pauseNoted time.Time
 }
 
 func newHoldRecorder(cfg *Config, nodeID string) *holdRecorder {
@@ -57,7 +59,7 @@ func (r *holdRecorder) apply(m *state.Machine, l *raft.Log, e *state.Entry) stat
 	previous := r.latest
 	r.latest = l.AppendedAt.Round(0)
 	if !r.restored && !previous.IsZero() && r.latest.Sub(previous) > r.outage {
-		r.noteOutage(m, previous)
+		r.noteOutage(m, previous, startsCluster(e))
 	}
 	if r.restored && r.journal != nil { // only an entry relates the snapshot to the wall clock
 		at, open := m.OpenHolds(e, r.latest)
@@ -83,16 +85,39 @@ func (r *holdRecorder) apply(m *state.Machine, l *raft.Log, e *state.Entry) stat
 	for _, h := range changes.Amendments {
 		r.journal.Amend(h)
 	}
-	if changes.Paused > 0 { // another cluster's leases may run for that long
-		r.journal.Gap(history.Gap{Kind: history.GapOffline, From: r.latest, To: r.latest.Add(changes.Paused)})
-	}
+	r.notePause(changes.Paused)
 	return outcome
 }
 
+// A pause is recorded in parts that grow with its age, between these lengths.
+const minPausePart, maxPausePart = 5 * time.Second, 10 * time.Minute
+
+// notePause records a gap while another cluster's leases may run. It does so in parts, because
+// an operator can shorten the pause, and a gap cannot be taken back. The log has an entry per
+// heartbeat timeout during a pause.
+func (r *holdRecorder) notePause(remaining time.Duration) {
+	if remaining == 0 {
+		r.pauseBegan = time.Time{}
+		return
+	}
+	if r.pauseBegan.IsZero() {
+		r.pauseBegan, r.pauseNoted = r.latest, r.latest
+	}
+	part := min(max(r.latest.Sub(r.pauseBegan), minPausePart), maxPausePart, remaining)
+	end := r.latest.Add(part)
+	if r.pauseNoted.Sub(r.latest) > minPausePart/2 || end.Sub(r.pauseNoted) < time.Millisecond {
+		return
+	}
+	r.journal.Gap(history.Gap{Kind: history.GapOffline, From: r.pauseNoted, To: end})
+	r.pauseNoted = end
+}
+
 // noteOutage records a gap if a key was held while the log was silent. The log is complete,
-// but the holder could neither release the key nor report its exit code.
-func (r *holdRecorder) noteOutage(m *state.Machine, since time.Time) {
-	if m.NoteOutage() && r.journal != nil {
+// but the holder could neither release the key nor report its exit code. It also does after a
+// start of all nodes, whose directories may have been put back from a snapshot.
+func (r *holdRecorder) noteOutage(m *state.Machine, since time.Time, started bool) {
+	held := m.NoteOutage()
+	if (held || started) && r.journal != nil {
 		r.journal.Gap(history.Gap{Kind: history.GapOffline, From: since, To: r.latest})
 	}
 }

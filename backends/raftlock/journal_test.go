@@ -142,10 +142,43 @@ func TestJournalLearnsOfASnapshot(t *testing.T) {
 		}
 
 		must(t, c.node(leader).Restore(t.Context(), Backup{TokenFloor: lease.Token, GrantDelay: time.Hour}))
-		if gaps := js.of(t, c.node(leader)).gaps; len(gaps) != 1 || gaps[0].To.Sub(gaps[0].From) != time.Hour {
+		if gaps := js.of(t, c.node(leader)).gaps; len(gaps) != 1 {
 			t.Errorf("the gaps after a restore are %v", gaps)
 		}
 	}, js.configure)
+}
+
+func TestGapLastsAsLongAsThePause(t *testing.T) {
+	for name, tt := range map[string]struct{ pause, shortenAfter, least, most time.Duration }{
+		"it runs out":     {time.Minute, 0, time.Minute, time.Minute},
+		"it is shortened": {24 * time.Hour, 20 * time.Second, 20 * time.Second, 40 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			js := &journals{byNode: make(map[string]*listJournal)}
+			withCluster(t, func(t *testing.T, c *testCluster) {
+				leader, _, _ := c.roles()
+				n, began := c.node(leader), time.Now()
+				must(t, n.Restore(t.Context(), Backup{GrantDelay: tt.pause}))
+				if tt.shortenAfter > 0 {
+					time.Sleep(tt.shortenAfter)
+					_, err := n.ShortenPause(t.Context(), 0)
+					must(t, err)
+				}
+				time.Sleep(2 * time.Minute)
+				gaps := js.of(t, n).gaps
+				end := gaps[0].From
+				for _, g := range gaps {
+					if !g.From.Equal(end) {
+						t.Errorf("the gaps are not contiguous: %v", gaps)
+					}
+					end = g.To
+				}
+				if length := end.Sub(gaps[0].From); gaps[0].From.Sub(began) > time.Second || length < tt.least || length > tt.most {
+					t.Errorf("the gaps from %v are %v, want %v to %v in all", began, gaps, tt.least, tt.most)
+				}
+			}, js.configure)
+		})
+	}
 }
 
 func TestJournalLearnsOfAnOutage(t *testing.T) {
@@ -166,7 +199,7 @@ func TestJournalLearnsOfAnOutage(t *testing.T) {
 			}
 			return from, to
 		}
-		outage() // nothing is held, so the history stays exact
+		idleFrom, idleTo := outage() // nothing is held, but the directories may have been put back
 		b, leases := c.backend(0), map[string]driver.Lease{}
 		for _, key := range []string{"silent", "renewed", "planned"} {
 			req := request(key, "a")
@@ -183,8 +216,11 @@ func TestJournalLearnsOfAnOutage(t *testing.T) {
 
 		for i := range 3 {
 			j := js.of(t, c.node(i))
-			if len(j.gaps) != 1 || j.gaps[0].From.After(from) || j.gaps[0].From.Before(from.Add(-time.Second)) || j.gaps[0].To.Before(to) {
-				t.Errorf("node %d has the gaps %v, want one from %v to %v", i, j.gaps, from, to)
+			if len(j.gaps) != 2 || j.gaps[0].From.After(idleFrom) || j.gaps[0].To.Before(idleTo) {
+				t.Fatalf("node %d has the gaps %v, want two, the first from %v to %v", i, j.gaps, idleFrom, idleTo)
+			}
+			if last := j.gaps[1]; last.From.After(from) || last.From.Before(from.Add(-time.Second)) || last.To.Before(to) {
+				t.Errorf("node %d has the gap %v, want one from %v to %v", i, last, from, to)
 			}
 			if !slices.Equal(j.presumed, []string{"silent"}) {
 				t.Errorf("node %d presumes the ends of %q", i, j.presumed)

@@ -33,3 +33,8 @@ func (n *Node) startingSteps() []state.Op {
 	// without a delay does nothing else, and every release applies it in the same way.
 	return []state.Op{Backup{}.op(state.Restore)}
 }
+
+// startsCluster reports whether an entry is the takeover of a leader with startingSteps.
+func startsCluster(e *state.Entry) bool {
+	return len(e.Ops) == 2 && e.Ops[0].Kind == state.Initialize && e.Ops[1].Kind == state.Restore
+}

@@ -36,8 +36,8 @@ var historyMutants = []mutant{
 	{
 		name: "history/outage-leaves-no-gap",
 		file: "backends/raftlock/journal.go",
-		old:  "if m.NoteOutage() && r.journal != nil {",
-		new:  "if m.NoteOutage() && false {",
+		old:  "(held || started) &&",
+		new:  "(held && started) &&",
 		pkg:  "./backends/raftlock", test: "^TestJournalLearnsOfAnOutage$",
 	},
 	{

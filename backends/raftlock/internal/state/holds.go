@@ -15,7 +15,7 @@ type Changes struct {
 	Holds []history.Hold
 	// Amendments add to the records of holds.
 	Amendments []history.Hold
-	// Paused is the length of a pause for another cluster's leases that the entry began.
+	// Paused is what remains of a pause for another cluster's leases.
 	Paused time.Duration
 	// First is set for the entry that initialized the cluster.
 	First bool
@@ -54,13 +54,11 @@ func (m *Machine) RecordHolds(index, term uint64, e *Entry, wall time.Time) (Out
 		}
 		m.table.OnExpiry = m.holds.expired
 	}
-	l, pausedUntil, lastToken := m.holds, m.pausedUntil, m.table.LastToken
+	l, lastToken := m.holds, m.table.LastToken
 	l.wall, l.changes = wall, Changes{Holds: reuse(l.changes.Holds), Amendments: reuse(l.changes.Amendments)}
 	outcome := m.Apply(index, term, e)
 	l.changes.First = lastToken == 0 && m.table.LastToken != 0
-	if m.pausedUntil > pausedUntil {
-		l.changes.Paused = m.pausedUntil - m.now
-	}
+	l.changes.Paused = max(m.pausedUntil-m.now, 0)
 	return outcome, l.changes
 }
 
