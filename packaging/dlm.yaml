@@ -10,7 +10,7 @@ data-dir: /var/lib/dlm/raft
 
 # A node that finds its data directory empty may have lost locks that are still held, so
 # grants pause for max-ttl. Only the first start does not. A file beside this one, or in
-# /var/log/dlm, records it. If you rebuild hosts, set "pause-if-empty: true" instead.
+# /var/log/dlm, records it. If you rebuild hosts, replace this line by "pause-if-empty: true".
 new-cluster: once
 
 # All nodes of a cluster get the same peers, and their own name and peer-listen.

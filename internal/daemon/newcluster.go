@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"os"
@@ -32,9 +33,11 @@ const once = "once"
 // permit is the permission to create a cluster that grants at once. It is used up when
 // the node first has a cluster.
 type permit struct {
-	// until is zero for a permit that does not expire. Otherwise it also identifies the
-	// permit, so the files of another `dlm cluster init` work where earlier ones were used.
+	// until is zero for a permit that does not expire.
 	until time.Time
+	// id is once, or identifies the files of one `dlm cluster init`, so that those of another
+	// work where earlier ones were used.
+	id string
 	// dirs are where markers are written and looked for. They are outside the data
 	// directory, so that the markers survive its loss.
 	dirs []string
@@ -45,7 +48,7 @@ type permit struct {
 
 // loadPermit decides whether a cluster that this node helps to create must pause.
 func (c *Config) loadPermit(env dlmurl.Env) error {
-	p := &permit{}
+	p := &permit{id: once}
 	switch {
 	case c.newCluster == once:
 		p.needsMarker = true
@@ -54,11 +57,17 @@ func (c *Config) loadPermit(env dlmurl.Env) error {
 		if p.until, err = time.Parse(time.RFC3339, c.newCluster); err != nil {
 			return fmt.Errorf("new-cluster is %q, must be %s or a time such as 2030-01-02T15:04:05Z", c.newCluster, once)
 		}
+		p.id = p.until.UTC().Format("20060102T150405.999999999Z")
 	case c.Flags.Changed("pause-if-empty") || !c.hasShippedFile():
 		c.raft.PauseIfEmpty, c.whyPaused = c.pauseIfEmpty, "new-cluster is not set"
 		return nil
+	case c.dataBesideConfig != "":
+		// The files of an older `dlm cluster init` have no time, but a CA of their own.
+		if ca, err := os.ReadFile(c.peerCA); err == nil {
+			p.id = fmt.Sprintf("%.8x", sha256.Sum256(ca))
+		}
 	}
-	p.dirs = c.markerDirs(env, !p.until.IsZero())
+	p.dirs = c.markerDirs(env, p.id != once)
 	c.permit = p
 	c.whyPaused = p.problem(time.Now())
 	disabled := c.Flags.Changed("pause-if-empty") && !c.pauseIfEmpty
@@ -91,13 +100,7 @@ func (c *Config) markerDirs(env dlmurl.Env, useHome bool) (dirs []string) {
 	return dirs
 }
 
-func (p *permit) markerName() string {
-	id := once
-	if !p.until.IsZero() {
-		id = p.until.UTC().Format("20060102T150405.999999999Z")
-	}
-	return markerPrefix + id + markerSuffix
-}
+func (p *permit) markerName() string { return markerPrefix + p.id + markerSuffix }
 
 // problem says why the permit is not valid, or returns "".
 func (p *permit) problem(now time.Time) string {
@@ -116,13 +119,13 @@ func (p *permit) problem(now time.Time) string {
 	return ""
 }
 
-// findMarker returns the path of a marker that ends the permit, or "". A permit that does
-// not expire says that the node has never had a cluster, so any marker ends it.
+// findMarker returns the path of a marker that ends the permit, or "". A permit without
+// an ID of its own says that the node has never had a cluster, so any marker ends it.
 func (p *permit) findMarker(dir string) string {
 	if own := filepath.Join(dir, p.markerName()); exists(own) {
 		return own
 	}
-	if !p.until.IsZero() {
+	if p.id != once {
 		return ""
 	}
 	entries, _ := os.ReadDir(dir) // a directory that cannot be listed may still have shown the own marker
