@@ -11,8 +11,8 @@ export GOFLAGS := $(strip $(GOFLAGS) -buildvcs=false -trimpath)
 bin := $(CURDIR)/bin
 gotest := scripts/go-test.sh
 temp_home := scripts/temp-home.sh
-# Packages without servers that are too slow for `make test`.
-simulations := internal/daemon/simulation
+# These packages need no server, but are too slow for `make test`.
+slow := backends/raftlock|backends/sqlitelock|driver/cas|examples/.*|internal/daemon/simulation
 python := "$$('$(CURDIR)/scripts/python-tools.sh')/python"
 ruff := cd clients/python && $(python) -m ruff --config pyproject.toml
 python_sources := . ../../examples/python
@@ -50,20 +50,20 @@ servers: ## install the servers that the tests start, if they are missing; asks 
 
 # A few tests need root. They may be skipped even in CI, where test-all runs as root.
 .PHONY: test
-test: ## the tests that need no server, with the race detector; about two minutes
-	[[ $$(id -u) == 0 ]] || unset CI; $(gotest) -count 1 -timeout 10m $$(go list ./... | grep -vE '/($(simulations))$$')
+test: ## the quick tests, with the race detector; they need no server and no root
+	[[ $$(id -u) == 0 ]] || unset CI; $(gotest) -count 1 -timeout 10m $$(go list ./... | grep -vE '/($(slow))$$')
 
 .PHONY: test-store
 test-store: ## the tests of one store; B=redis|etcd|postgres|mysql|zookeeper|consul|kubernetes|raft|sqlite|memory
 	@scripts/test-store.sh '$(B)'
 
 .PHONY: test-all
-test-all: test servers client-tools ## make test, then the simulations, every store, the command and the clients
+test-all: test servers client-tools ## make test, then every store, the examples, the simulation and the clients
 	@$(temp_home) $(MAKE) --no-print-directory test-clients test-packages test-faults
 
 .PHONY: test-packages
 test-packages: servers client-tools # those that make test leaves out
-	$(gotest) -count 1 -timeout 10m -p 2 -skip '^(TestFaultTable|TestMySQLCrowd)$$' $$(go list work | grep -E '/(tests/.*|$(simulations))$$')
+	$(gotest) -count 1 -timeout 10m -p 2 -skip '^(TestFaultTable|TestMySQLCrowd)$$' $$(go list work | grep -E '/(tests/.*|$(slow))$$')
 
 .PHONY: test-faults
 test-faults: servers # these run alone: beside another package's compiler and servers, their clients time out

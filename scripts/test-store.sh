@@ -11,11 +11,11 @@ memory) packages=(./memlock) rows= ;;
 sqlite) packages=(./backends/sqlitelock/...) ;;
 redis) packages=(./backends/redislock/... ./tests/redislock) ;;
 etcd) packages=(./backends/etcdlock/... ./tests/etcdlock) ;;
-postgres | postgresql | pg) store=postgres rows=postgres packages=(./backends/pglock/... ./tests/pglock) ;;
-mysql | mariadb) store=mysql rows='(mysql|mariadb)' packages=(./backends/mysqllock/... ./tests/mysqllock) ;;
-zookeeper | zk) store=zookeeper rows=zookeeper packages=(./backends/zklock/... ./tests/zklock) ;;
+postgres) packages=(./backends/pglock/... ./tests/pglock) ;;
+mysql) rows='(mysql|mariadb)' packages=(./backends/mysqllock/... ./driver/cas ./tests/mysqllock) ;;
+zookeeper) packages=(./backends/zklock/... ./tests/zklock) ;;
 consul) packages=(./backends/consullock/... ./tests/consullock) ;;
-kubernetes) packages=(./backends/kubelock/... ./tests/kubelock) ;;
+kubernetes) packages=(./backends/kubelock/... ./driver/cas ./tests/kubelock) ;;
 raft) packages=(./backends/raftlock/... ./backends/remotelock ./tests/raftlock) rows=daemon ;;
 *)
 	echo "test-store: B is '$store', must be memory, sqlite, redis, etcd, postgres, mysql, zookeeper, consul, kubernetes or raft" >&2
