@@ -295,6 +295,8 @@ func stolenLockIsLost(e *env) {
 		e.isLost(l, ttl, dlm.ReasonGone, dlm.ReasonSession, dlm.ReasonExpired)
 		return
 	}
+	// The thief connects first, so that its release does not overlap a renewal.
+	thief.mustRelease(thief.grant(driver.Request{Key: "connect", Owner: "thief"}))
 	gone := m.lock("gone", ttl)
 	steal(gone)
 	e.isLost(gone, ttl/3, dlm.ReasonGone) // by the next renewal
