@@ -34,7 +34,7 @@ type owner struct {
 	lastRequest []chan struct{} // by node; closed when the request has ended
 	releases    int
 	endOvertime func() // ends the last vote that could outlast its caller, or nil
-	token       int64 // returned to the caller, and valid until expires
+	token       int64  // returned to the caller, and valid until expires
 	expires     time.Time
 }
 
