@@ -58,8 +58,8 @@ test-store: ## the tests of one store; B=redis|etcd|postgres|mysql|zookeeper|con
 	@scripts/test-store.sh '$(B)'
 
 .PHONY: test-all
-test-all: test servers client-tools ## make test, then every store, the examples, the simulation and the clients
-	@$(temp_home) $(MAKE) --no-print-directory test-clients test-packages test-faults
+test-all: test test-clients servers ## make test, then every store, the examples, the simulation and the clients
+	@$(temp_home) $(MAKE) --no-print-directory -j 1 test-packages test-faults
 
 .PHONY: test-packages
 test-packages: servers client-tools # those that make test leaves out
@@ -76,8 +76,8 @@ test-slow: servers ## the fault table's slow states; needs an idle machine
 
 .PHONY: test-clients
 test-clients: client-tools # the unit tests; the scenarios are Go tests, in tests/clients
-	cd clients/python && $(python) -m pytest -q
-	$(npm) test
+	cd clients/python && ../../$(temp_home) $(python) -m pytest -q
+	$(temp_home) $(npm) test
 
 .PHONY: mutants
 mutants: servers client-tools ## check that the tests catch planted bugs; ARGS='-run core/ -v'

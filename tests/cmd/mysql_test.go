@@ -70,7 +70,7 @@ func jobsNeedOneConnectionEach(t *testing.T, server *servers.MySQL) {
 	}
 }
 
-// The holder outlasts its TTL while 100 processes write its row, and then all of them run.
+// The holder outlasts its TTL while many processes write its row, and then all of them run.
 func TestMySQLCrowd(t *testing.T) {
 	t.Run("mysql", func(t *testing.T) { testMySQLCrowd(t, servers.StartMySQL(t)) })
 	if longtest.Enabled {
@@ -80,7 +80,8 @@ func TestMySQLCrowd(t *testing.T) {
 
 func testMySQLCrowd(t *testing.T, server *servers.MySQL) {
 	t.Run("connections", func(t *testing.T) { jobsNeedOneConnectionEach(t, server) })
-	const waiters, together, ttl = 100, 10, 3 * time.Second
+	const together, ttl = 10, 3 * time.Second
+	waiters := longtest.Pick(30, 100)
 	f, s := rig.Fixture{T: t}, store{url: server.URL("create_schema=true")}
 	backend, err := dlmurl.OpenBackend(f.Ctx(), s.url)
 	f.Must(err)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	_ "github.com/go-dlm/dlm/backends/remotelock"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -42,9 +43,10 @@ func (o *output) Write(text []byte) (int, error) {
 	return len(text), nil
 }
 
-// crowd has the holder outlast its TTL among 100 waiting processes.
+// crowd has the holder outlast its TTL among many waiting processes.
 func crowd(f *fixture) {
-	const waiters, ttl = 100, 10 * time.Second
+	const ttl = 10 * time.Second
+	waiters := longtest.Pick(30, 100)
 	run, holder := f.runner("token: "+f.user.Token, "--timeout=3m"), f.open(f.url())
 	first := f.Acquire(holder, "k", ttl)
 	start, failures := time.Now(), make(chan error, waiters)
