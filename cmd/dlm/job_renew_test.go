@@ -63,8 +63,8 @@ func TestCommandIsStoppedBeforeAShortSessionEnds(t *testing.T) {
 		flags, message string
 		grace          time.Duration
 	}{
-		{"", "was not renewed in time", ttl / 3},
-		{"--ttl 10m", "was not renewed in time", ttl / 3},
+		{"", "was not renewed in time", ttl / 5},
+		{"--ttl 10m", "was not renewed in time", ttl / 5},
 		{"--grace 3", "was not renewed in time", 3 * sec},
 		{"--grace 15", "for only 7.9s after a renewal, so --grace is cut to half of that", ttl / 2},
 	} {
