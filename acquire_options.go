@@ -1,6 +1,9 @@
 package dlm
 
 import (
+	"cmp"
+	"context"
+	"strings"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
@@ -29,6 +32,29 @@ type AcquireOptions struct {
 	// Label, if not empty, overrides LockConfig.Label for this lock. Re-entry
 	// ignores it, because nested locks share one value.
 	Label string
+	// MaxWait, if not zero, limits how long the call waits, as a deadline of its
+	// context would. The error then matches [context.DeadlineExceeded], and also
+	// [ErrHeld] if the key was held. It does not limit the life of the lock.
+	MaxWait time.Duration
+
+	role string // follows the label in the lock's value; see package internal/sharing
+}
+
+// limitWait returns the context for an acquisition. The options must be valid.
+func (o *AcquireOptions) limitWait(ctx context.Context) (context.Context, context.CancelFunc) {
+	if o == nil || o.MaxWait == 0 {
+		return ctx, func() {}
+	}
+	return context.WithTimeout(ctx, o.MaxWait)
+}
+
+// labelOr returns the label of the lock's value, given the manager's own.
+func (o *AcquireOptions) labelOr(fallback string) string {
+	label := cmp.Or(o.Label, fallback)
+	if room := maxLabelLen - len(o.role); len(label) > room {
+		label = strings.ToValidUTF8(label[:room], "")
+	}
+	return label + o.role
 }
 
 // request validates the options against the backend's properties and builds its request.
@@ -46,6 +72,9 @@ func (o *AcquireOptions) request(key string, ttl time.Duration, p *driver.Proper
 	}
 	if opts.MaxHold < 0 || opts.MaxHold > MaxTTL {
 		return req, invalidf("AcquireOptions.MaxHold is %v, must be between 0 and %v", opts.MaxHold, MaxTTL)
+	}
+	if opts.MaxWait < 0 {
+		return req, invalidf("AcquireOptions.MaxWait is %v, must not be negative", opts.MaxWait)
 	}
 	if err := checkLabel("AcquireOptions.Label", opts.Label); err != nil {
 		return req, err

@@ -23,7 +23,7 @@ const (
 // a [Once] holds also stay until their TTL ends.
 //
 // A lock is not released while it protects a running function: that of
-// [WithDistributedLock], a run of a [Once], or the callbacks of a
+// [WithDistributedLock], a run of a [Once] or a [Takeover], or the callbacks of a
 // [LeaderElection]. Close cancels the function's context and waits up to 5s for
 // it to return. After that, the error names the key, and the lock and the
 // backend stay until the function returns or the TTL ends. Close does not wait

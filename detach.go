@@ -67,6 +67,11 @@ func (m *Manager) detachFor(ctx context.Context, l *Lock, ttl time.Duration, pla
 	if err := m.extendHandle(ctx, l.Handle(), ttl); err != nil {
 		return err
 	}
+	return m.abandon(l, ttl, planned)
+}
+
+// abandon ends a lock without releasing its lease, which the store keeps for ttl.
+func (m *Manager) abandon(l *Lock, ttl time.Duration, planned bool) error {
 	m.mu.Lock()
 	if l.err != nil {
 		defer m.mu.Unlock()

@@ -30,14 +30,17 @@
 // # Acquiring
 //
 // Prefer [WithDistributedLock], which acquires a lock, calls a function and
-// releases the lock. To hold a [Lock] yourself, call [Manager.AcquireLock], which
-// waits, or [Manager.TryLock], which does not. Built on these are:
+// releases the lock; [WithDistributedLockOptions] can also limit the wait. To hold a
+// [Lock] yourself, call [Manager.AcquireLock], which waits, or [Manager.TryLock],
+// which does not. Built on these are:
 //
 //   - [Semaphore]: up to n holders at a time.
 //   - [ReadWriteLock]: many readers or one writer.
 //   - [AcquireMulti]: several keys, all or none.
 //   - [LeaderElection]: one leader among several nodes.
 //   - [Once]: one run of each tick of a scheduled job.
+//   - [Takeover]: the same, with standbys that repeat a run whose node dies.
+//   - [AcquireAny]: any one item of a pool.
 //
 // # Releasing
 //
@@ -59,7 +62,8 @@
 // packages secure and clockskew. Then take the smallest interface that serves:
 //
 //   - [LockManager] for exclusive locks, [WithDistributedLock], [AcquireMulti] and [Once].
-//   - [OptionsManager] for [AcquireOptions], [Semaphore], [ReadWriteLock] and [LeaderElection].
+//   - [OptionsManager] for [AcquireOptions], [Semaphore], [ReadWriteLock], [LeaderElection],
+//     [Takeover] and [AcquireAny].
 //   - [DowngradeManager] for [ReadWriteLock.Downgrade].
 //
 // Tests need no mock: package locktest provides a real manager with injectable

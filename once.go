@@ -27,7 +27,7 @@ import (
 //     more than three times the sum of the clock skew and the longest scheduler delay.
 //   - A run is not repeated if it fails or its node dies. A dead node's tick becomes
 //     free when its lease expires, slightly more than one minimum hold after the
-//     last renewal.
+//     last renewal. [Takeover] repeats such a run.
 //   - A tick may not run at all. A node whose claim times out withdraws it, possibly
 //     after the others were refused. On a Redis quorum, simultaneous claims can all
 //     be refused.
@@ -52,6 +52,14 @@ type Once struct {
 // onceSeparator separates the job from the tick in a key. A tick must not contain
 // it, so that different pairs have different keys.
 const onceSeparator = "@"
+
+// tickKey returns the key of a job's tick.
+func tickKey(job, tick string) (string, error) {
+	if strings.Contains(tick, onceSeparator) {
+		return "", invalidf("tick %q must not contain %q", tick, onceSeparator)
+	}
+	return job + onceSeparator + tick, nil
+}
 
 // NewOnce returns the Once of a job. All nodes must use the same job name and
 // minimum hold, which must be between [MinTTL] and half of [MaxTTL]. The manager
@@ -136,22 +144,21 @@ func (o *Once) Claim(ctx context.Context, tick string) (*Claim, error) {
 	if ctx == nil {
 		return nil, invalidf("context is nil")
 	}
-	if strings.Contains(tick, onceSeparator) {
-		return nil, invalidf("tick %q must not contain %q", tick, onceSeparator)
+	key, err := tickKey(o.job, tick)
+	if err != nil {
+		return nil, err
 	}
 	window := max(o.minHold/3*2, minClaimWindow)
 	tryCtx, cancel := context.WithTimeoutCause(ctx, window, errClaimLate)
 	defer cancel()
 	cutoff := time.Now().Add(window)
 	// Clear the owner: re-entry would let a run claim its own tick again.
-	lock, err := o.m.TryLock(WithOwner(tryCtx, ""), o.job+onceSeparator+tick, o.ttl)
+	lock, err := o.m.TryLock(WithOwner(tryCtx, ""), key, o.ttl)
 	if err != nil {
 		return nil, err
 	}
 	if err := o.beginRun(lock, cutoff); err != nil {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
-		defer cancel()
-		return nil, errors.Join(err, o.m.ReleaseLock(ctx, lock))
+		return nil, joinRelease(ctx, o.m, lock, err)
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -22,9 +22,24 @@ const releaseTimeout = 5 * time.Second
 //
 // ctx limits the wait and fn, but not the release, which has its own timeout of 5s.
 // [Manager.Close] cancels fn's context, and does not release the lock while fn runs.
+// [WithDistributedLockOptions] can limit the wait alone.
 func WithDistributedLock(
 	ctx context.Context, m LockManager, key string, ttl time.Duration, fn func(ctx context.Context) error,
-) (err error) {
+) error {
+	return withLock(ctx, m, fn, func() (*Lock, error) { return m.AcquireLock(ctx, key, ttl) })
+}
+
+// WithDistributedLockOptions is like [WithDistributedLock], with the options of
+// [Manager.Acquire]. MaxWait limits the wait but not fn, and NoWait only tries the key.
+// If the key stays held, fn is not called and the error matches [ErrHeld].
+func WithDistributedLockOptions(
+	ctx context.Context, m OptionsManager, key string, ttl time.Duration, opts *AcquireOptions, fn func(ctx context.Context) error,
+) error {
+	return withLock(ctx, m, fn, func() (*Lock, error) { return m.Acquire(ctx, key, ttl, opts) })
+}
+
+// withLock calls fn under the lock that acquire returns.
+func withLock(ctx context.Context, m LockManager, fn func(ctx context.Context) error, acquire func() (*Lock, error)) (err error) {
 	switch {
 	case ctx == nil:
 		return invalidf("context is nil")
@@ -33,19 +48,22 @@ func WithDistributedLock(
 	case fn == nil:
 		return invalidf("function is nil")
 	}
-	lock, err := m.AcquireLock(ctx, key, ttl)
+	lock, err := acquire()
 	if err != nil {
 		return err
 	}
-	defer func() {
-		// This also runs if fn panics.
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
-		defer cancel()
-		err = errors.Join(err, m.ReleaseLock(ctx, lock))
-	}()
+	// This also runs if fn panics.
+	defer func() { err = joinRelease(ctx, m, lock, err) }()
 	if err := lock.enterSection(); err != nil {
 		return err
 	}
 	defer lock.exitSection()
 	return fn(lock.Context(ctx))
+}
+
+// joinRelease releases a lock, even if ctx has ended, and joins the result to err.
+func joinRelease(ctx context.Context, m LockManager, lock *Lock, err error) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
+	defer cancel()
+	return errors.Join(err, m.ReleaseLock(ctx, lock))
 }

@@ -216,3 +216,25 @@ func ExampleWithOwner() {
 	// <nil> true
 	// <nil> <nil>
 }
+
+// MaxWait and NoWait limit the wait, and not the function.
+func TestWithDistributedLockOptions(t *testing.T) {
+	t.Parallel()
+	for _, opts := range []*dlm.AcquireOptions{{MaxWait: time.Second}, {NoWait: true}} {
+		bubble(t, func(t *testing.T) {
+			c := open(t, memlock.NewStore(), nil)
+			held, began := c.lock(t, "k", time.Minute), time.Now()
+			err := dlm.WithDistributedLockOptions(t.Context(), c, "k", time.Minute, opts, lasting(0, errJob))
+			if !errors.Is(err, dlm.ErrHeld) || errors.Is(err, context.DeadlineExceeded) == opts.NoWait || time.Since(began) != opts.MaxWait {
+				t.Errorf("%+v on a held key: %v after %v", opts, err, time.Since(began))
+			}
+			if err := held.Release(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			if err := dlm.WithDistributedLockOptions(t.Context(), c, "k", time.Minute, opts, lasting(time.Hour, nil)); err != nil {
+				t.Errorf("%+v with a long function: %v", opts, err)
+			}
+			wantInUse(t, c)
+		})
+	}
+}

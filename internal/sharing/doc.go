@@ -1,0 +1,7 @@
+// Package sharing defines how takeover and pools appear in a store, and
+// recognizes them in a listing.
+//
+// A lock's purpose is its role: a suffix of its label, such as "+item". Roles and keys
+// are stored formats, which the Python and TypeScript clients write too; see
+// docs/adr/0027-takeover-pools.md.
+package sharing

@@ -1,0 +1,111 @@
+package sharing
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/go-dlm/dlm/driver"
+)
+
+// Pool is a pool as a listing shows it. Its free items are not in the store.
+type Pool struct {
+	Name string
+	// Waiting is the number of callers that have no item yet.
+	Waiting int
+	// Items are the held items, in the order of the listing.
+	Items []Item
+}
+
+// Item is a held item of a pool.
+type Item struct {
+	Name, Key string
+	// Holder is the label of the item's lock, without its role.
+	Holder string
+	// OutOfService reports that the key was locked directly, not through the pool.
+	OutOfService bool
+}
+
+// Pools returns the pools that have a holder or a waiter in a listing, sorted by name.
+func Pools(list []driver.KeyInfo) []Pool {
+	pools := map[string]*Pool{}
+	poolOf := make([]string, len(list)) // for each key that a role shows to be an item
+	for i := range list {
+		info := &list[i]
+		if name := poolOfItem(info); name != "" {
+			poolOf[i] = name
+			ensure(pools, name)
+		}
+		if n := countRole(info, "pool"); n > 0 {
+			ensure(pools, info.Key).Waiting = n
+		}
+	}
+	for i, info := range list {
+		name := poolOf[i]
+		if name == "" { // it may be an item that is out of service
+			name = trimSegments(info.Key, 1)
+		}
+		if pools[name] == nil || len(info.Holders) == 0 {
+			continue
+		}
+		label, r := parseOwner(info.Holders[0].Owner)
+		if r.name == "pool" { // the queue of another pool, whose name starts with this one's
+			continue
+		}
+		item := Item{Name: info.Key[len(name)+1:], Key: info.Key, Holder: label, OutOfService: r.name != "item"}
+		pools[name].Items = append(pools[name].Items, item)
+	}
+	var sorted []Pool
+	for _, name := range slices.Sorted(maps.Keys(pools)) {
+		sorted = append(sorted, *pools[name])
+	}
+	return sorted
+}
+
+func ensure(pools map[string]*Pool, name string) *Pool {
+	if pools[name] == nil {
+		pools[name] = &Pool{Name: name}
+	}
+	return pools[name]
+}
+
+// poolOfItem returns the pool through which a key is held or awaited, or "".
+func poolOfItem(info *driver.KeyInfo) string {
+	for _, r := range roles(info) {
+		if r.name == "item" {
+			return trimSegments(info.Key, int(r.number)+1)
+		}
+	}
+	return ""
+}
+
+func countRole(info *driver.KeyInfo, name string) (n int) {
+	for _, r := range roles(info) {
+		if r.name == name {
+			n++
+		}
+	}
+	return n
+}
+
+// roles returns the roles of a key's holders and waiters.
+func roles(info *driver.KeyInfo) (all []role) {
+	for _, h := range info.Holders {
+		_, r := parseOwner(h.Owner)
+		all = append(all, r)
+	}
+	for _, w := range info.Waiters {
+		_, r := parseOwner(w.Owner)
+		all = append(all, r)
+	}
+	return all
+}
+
+// trimSegments removes the last n slashes of a key and what follows them. It returns ""
+// if the key has fewer.
+func trimSegments(key string, n int) string {
+	for range n {
+		key = key[:max(strings.LastIndexByte(key, '/'), 0)]
+	}
+	return key
+}
