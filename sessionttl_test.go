@@ -12,10 +12,12 @@ import (
 )
 
 // shortSessions makes a backend prove its leases for 20s at a time.
-func shortSessions(b driver.Backend) driver.Backend {
+func shortSessions(b driver.Backend) driver.Backend { return sessionsOf(b, 20*time.Second) }
+
+func sessionsOf(b driver.Backend, proven time.Duration) driver.Backend {
 	props := b.Properties()
 	props.SessionLeases = true
-	age := func(l *driver.Lease) { l.Age = max(l.TTL-20*time.Second, 0) }
+	age := func(l *driver.Lease) { l.Age = max(l.TTL-proven, 0) }
 	return drivertest.Intercept(b, drivertest.Hooks{
 		Properties: func() driver.Properties { return props },
 		Acquire: func(ctx context.Context, req driver.Request) (driver.Lease, error) {
@@ -88,4 +90,30 @@ func TestShortSessionLeavesTimeToRetryRenewal(t *testing.T) {
 			t.Errorf("after an outage of 5s: %v", err)
 		}
 	})
+}
+
+// A default ZooKeeper session proves as little as 12.5s at a time. A stall may begin at any
+// moment between two renewals.
+func TestShortSessionSurvivesAStallAtAnyMoment(t *testing.T) {
+	const ttl, stall = 30 * time.Second, 10 * time.Second
+	for begin := time.Duration(0); begin < ttl/3; begin += 250 * ms {
+		bubble(t, func(t *testing.T) {
+			var resumes time.Time
+			m := openVia(t, memlock.NewStore(), nil, func(b driver.Backend) driver.Backend {
+				b = sessionsOf(b, 12_500*ms)
+				return drivertest.Intercept(b, drivertest.Hooks{Extend: func(ctx context.Context, batch []driver.Renewal) {
+					if time.Until(resumes) <= stall {
+						time.Sleep(time.Until(resumes))
+					}
+					b.Extend(ctx, batch)
+				}})
+			})
+			resumes = time.Now().Add(begin + stall)
+			l := m.lock(t, "k", ttl)
+			time.Sleep(2 * ttl)
+			if err := l.Err(); err != nil {
+				t.Errorf("a stall that begins after %v: %v", begin, err)
+			}
+		})
+	}
 }

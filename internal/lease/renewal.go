@@ -26,18 +26,28 @@ func (s *State) scheduleRenewal(now Instant) {
 	}
 	interval := p.Interval(s.ttl)
 	at := s.lastSent + interval - time.Duration(p.Haste*float64(interval/10))
-	// On an older session, less than the TTL remains. If the interval would use more than
-	// half of that, keep two thirds for retries, as with a whole TTL. An interval that the
-	// user chose need only fit.
+	// Less than the TTL can remain. If the interval would use more than half of that, the
+	// renewal is sent sooner. An interval that the user chose need only fit.
 	left := s.validUntil - now
 	latest := now + left/2
 	if p.RenewInterval != 0 {
 		latest = now + left/10*9
 	}
 	if at > latest {
-		at = now + left/3
+		at = now + p.shortInterval(left)
 	}
 	s.renewal.at, s.renewal.slack = at, s.validUntil-at
+}
+
+// shortInterval returns the time until the renewal of a lease that has only left remaining.
+// It keeps two thirds for retries, as with a whole TTL. A short session limits every lease
+// and not just one, so the longest stall that its locks survive is what is kept here. It
+// therefore keeps five sixths, which is about as often as its backend sends a heartbeat anyway.
+func (p *Policy) shortInterval(left time.Duration) time.Duration {
+	if p.Sessions {
+		return left / 6
+	}
+	return left / 3
 }
 
 // renewBy moves a planned renewal forward to at, unless it is due earlier.

@@ -20,6 +20,7 @@ func TestFirstRenewal(t *testing.T) {
 		{"overdue after a slow response", policy(), 0, 115 * sec, 110 * sec},
 		{"jitter of a tenth", policy(jittered), 0, 100 * sec, 109 * sec},
 		{"a third of a short rest", policy(), 19_699 * ms, 104 * sec, 106 * sec},
+		{"a sixth of a short session", policy(sessions), 19_699 * ms, 104 * sec, 105 * sec},
 		{"chosen interval", policy(every(2 * sec)), 0, 100 * sec, 102 * sec},
 		{"chosen interval that just fits", policy(every(9 * sec)), 19_699 * ms, 100 * sec, 109 * sec},
 		{"chosen interval that does not fit", policy(every(9*sec + 1)), 19_699 * ms, 100 * sec, 100*sec + 10*sec/3},
@@ -54,7 +55,7 @@ func TestShortExtensionResumesSessionRenewal(t *testing.T) {
 	s.AllowExtension(term)
 	s.Renew(term, 125*sec)
 	equal(t, "deadline", s.Deadline(), 135*sec)
-	equal(t, "RenewAt", s.RenewAt(), 125*sec+10*sec/3)
+	equal(t, "RenewAt", s.RenewAt(), 125*sec+10*sec/6)
 }
 
 func TestRenewalRetry(t *testing.T) {

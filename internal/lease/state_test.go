@@ -104,7 +104,7 @@ func TestShortSessionWithoutAutoRenew(t *testing.T) {
 	term := func(sent lease.Instant) lease.Term { return lease.Term{Sent: sent, TTL: 30 * sec, Age: 10 * sec} }
 	s := acquireTerm(t, policy(manual, sessions), term(100*sec), 100*sec)
 	equal(t, "first deadline", s.Deadline(), 119_699*ms)
-	equal(t, "first renewal", s.RenewAt(), 100*sec+19_699*ms/3)
+	equal(t, "first renewal", s.RenewAt(), 100*sec+19_699*ms/6)
 
 	s.Renew(term(115*sec), 115*sec)
 	equal(t, "deadline after the renewal", s.Deadline(), deadline)

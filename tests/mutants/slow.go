@@ -58,4 +58,11 @@ var slowMutants = []mutant{
 		new:  "time.AfterFunc(0*listOverrun,",
 		pkg:  "./backends/kubelock", test: "^TestSlowListingsDoNotPileUp$",
 	},
+	{
+		name: "slow/short-session-is-renewed-late",
+		file: "internal/lease/renewal.go",
+		old:  "return left / 6",
+		new:  "return left / 3",
+		pkg:  ".", test: "^TestShortSessionSurvivesAStallAtAnyMoment$",
+	},
 }
