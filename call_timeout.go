@@ -61,6 +61,14 @@ func (t *callTimeouts) record(sent, now instant, err error) {
 	}
 }
 
+// recordRenewal notes a successful renewal. Often that is a holder's only request before
+// its release. It can outlast any other call, so it counts for at most their timeout.
+func (t *callTimeouts) recordRenewal(sent, now instant) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.all.Record(min(now-sent, t.long.timeout), now)
+}
+
 func (t *callTimeouts) close() {
 	t.usual.close()
 	t.long.close()

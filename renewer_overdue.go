@@ -68,6 +68,7 @@ func (b *renewalBatch) probeOrder() []*grant {
 // that it has overtaken.
 func (r *renewer) noteSuccess(b *renewalBatch, now instant) {
 	r.latency.Record(now-b.sent, now)
+	r.m.timeouts.recordRenewal(b.sent, now)
 	r.lastAnswered = max(r.lastAnswered, b.sent)
 	if now-b.sent <= b.patience/4 {
 		r.lastPrompt = max(r.lastPrompt, b.sent)

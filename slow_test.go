@@ -236,6 +236,34 @@ func TestGuaranteeSlowAcquisitions(t *testing.T) {
 	}
 }
 
+// The store becomes slow while a lock is held, so only its renewals have shown that.
+func TestSlowRenewalsLengthenOtherCalls(t *testing.T) {
+	const delay = 6 * sec
+	for name, call := range map[string]func(*client, *dlm.Lock) error{
+		"Release": func(_ *client, l *dlm.Lock) error { return l.Release(context.Background()) },
+		"Extend":  func(_ *client, l *dlm.Lock) error { return l.Extend(context.Background(), 30*sec) },
+		"TryLock": func(c *client, _ *dlm.Lock) error {
+			_, err := c.TryLock(context.Background(), "other", 30*sec)
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
+				c := open(t, memlock.NewStore(), nil)
+				l := c.lock(t, "k", 30*sec)
+				slowness := c.Inject(drivertest.Fault{Kind: drivertest.Delay, Delay: delay})
+				defer slowness.Remove()
+				advance(10*sec + delay)
+				start := time.Now()
+				if err := call(c, l); err != nil {
+					t.Fatal(err)
+				}
+				wantAt(t, "the response", start, time.Now(), delay)
+			})
+		})
+	}
+}
+
 func TestChosenCallTimeoutIsNotDoubled(t *testing.T) {
 	for timeout, second := range map[time.Duration]time.Duration{0: 10 * sec, 5 * sec: 5 * sec} {
 		bubble(t, func(t *testing.T) {

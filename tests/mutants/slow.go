@@ -65,4 +65,11 @@ var slowMutants = []mutant{
 		new:  "return left / 3",
 		pkg:  ".", test: "^TestShortSessionSurvivesAStallAtAnyMoment$",
 	},
+	{
+		name: "slow/release-ignores-slow-renewals",
+		file: "renewer_overdue.go",
+		old:  "r.m.timeouts.recordRenewal(b.sent, now)",
+		new:  "",
+		pkg:  ".", test: "^TestSlowRenewalsLengthenOtherCalls$",
+	},
 }
