@@ -23,12 +23,12 @@ const (
 // a [Once] holds also stay until their TTL ends.
 //
 // A lock is not released while it protects a running function: that of
-// [WithDistributedLock], a run of a [Once] or a [Takeover], or the callbacks of a
-// [LeaderElection]. Close cancels the function's context and waits up to 5s for
-// it to return. After that, the error names the key, and the lock and the
-// backend stay until the function returns or the TTL ends. Close does not wait
-// for a function that calls it with its own context. Stop the work under all
-// other locks before calling Close.
+// [WithDistributedLock], a run of a [Once] or a [Takeover], the work on a shard of
+// a [ShardGroup], or the callbacks of a [LeaderElection]. Close cancels the
+// function's context and waits up to 5s for it to return. After that, the error
+// names the key, and the lock and the backend stay until the function returns or
+// the TTL ends. Close does not wait for a function that calls it with its own
+// context. Stop the work under all other locks before calling Close.
 //
 // Close returns when ctx ends, at the latest. If ctx has already ended, as it
 // usually has after SIGTERM, Close still tries for up to 1s. If ctx derives from

@@ -41,6 +41,7 @@
 //   - [Once]: one run of each tick of a scheduled job.
 //   - [Takeover]: the same, with standbys that repeat a run whose node dies.
 //   - [AcquireAny]: any one item of a pool.
+//   - [ShardGroup]: a fixed number of shards, divided among changing members.
 //
 // # Releasing
 //
@@ -63,7 +64,7 @@
 //
 //   - [LockManager] for exclusive locks, [WithDistributedLock], [AcquireMulti] and [Once].
 //   - [OptionsManager] for [AcquireOptions], [Semaphore], [ReadWriteLock], [LeaderElection],
-//     [Takeover] and [AcquireAny].
+//     [Takeover], [AcquireAny] and [ShardGroup].
 //   - [DowngradeManager] for [ReadWriteLock.Downgrade].
 //
 // Tests need no mock: package locktest provides a real manager with injectable

@@ -28,6 +28,7 @@ type grant struct {
 	timer    timerEntry
 	request  requestState
 	shutdown shutdownState
+	wanted   chan struct{} // see Lock.Wanted; nil until that is called
 }
 
 // storeLease returns the grant as the backend identifies it.

@@ -3,6 +3,8 @@ package dlm
 import (
 	"context"
 	"fmt"
+	"sync"
+	"sync/atomic"
 
 	"github.com/go-dlm/dlm/driver"
 )
@@ -10,6 +12,9 @@ import (
 // maxListings limits a manager's concurrent listings. One can cost the store as much as
 // thousands of renewals, which would wait behind it.
 const maxListings = 2
+
+// maxReads limits the concurrent requests of readEach.
+const maxReads = 16
 
 // Snapshots of the store's records.
 type (
@@ -73,4 +78,22 @@ func (m *Manager) read(ctx context.Context, op, key string, slots chan struct{},
 		}
 	}
 	return m.wrap(op, key, m.callStore(ctx, op, key, call))
+}
+
+// readEach calls read for the items, a few at a time. Once a call has returned false, it
+// starts no more.
+func readEach[T any](items []T, read func(T) bool) {
+	var next atomic.Int64
+	var stopped atomic.Bool
+	var wg sync.WaitGroup
+	for range min(maxReads, len(items)) {
+		wg.Go(func() {
+			for i := next.Add(1) - 1; i < int64(len(items)) && !stopped.Load(); i = next.Add(1) - 1 {
+				if !read(items[i]) {
+					stopped.Store(true)
+				}
+			}
+		})
+	}
+	wg.Wait()
 }

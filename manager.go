@@ -84,6 +84,7 @@ type Manager struct {
 	waiters      map[string]*waiter   // by value
 	pollers      map[string][]*waiter // waiters without a subscription, by key, in ticket order
 	owned        map[ownedKey]*owned  // for re-entry
+	watched      map[string][]*grant  // for Lock.Wanted, by key; nil unless watchWaiters is running
 }
 
 var _ DowngradeManager = (*Manager)(nil)

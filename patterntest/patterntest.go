@@ -29,6 +29,7 @@ var backendCases = []string{
 	"NoMoreThanItsCapacity", "InOrderOfArrival", "ResizeInUse", "Usage",
 	"Exclusion", "WaitingWriterIsNotPassed", "Downgrade",
 	"HeldAsOne", "AllOrNothing", "AnyOrder", "MultiLock/NothingIsSeenOfARefusal",
+	"AWaiterIsNoticed", "SharesFollowTheMembers", "AnotherSizeIsRefused",
 	"OneLeaderAfterAnother",
 	"OneRunPerTick",
 }
@@ -50,6 +51,8 @@ var patterns = []pattern{
 	{"Semaphore", semaphores},
 	{"ReadWriteLock", readWriteLocks},
 	{"MultiLock", multiLocks},
+	{"Wanted", wantedLocks},
+	{"ShardGroup", shardGroups},
 	{"LeaderElection", elections},
 	{"Once", onces},
 }

@@ -63,7 +63,7 @@ func (p *pkg) under(dirs ...string) bool {
 func (p *pkg) isProgram() bool { return p.under("cmd", "examples") }
 
 func (p *pkg) isCore() bool {
-	return p.ImportPath == core || p.ImportPath == fence || p.under("driver", "memlock", "patterntest", "locktest", "dlmurl", "internal/backend", "internal/lease", "internal/sharing")
+	return p.ImportPath == core || p.ImportPath == fence || p.under("driver", "memlock", "patterntest", "locktest", "dlmurl", "internal/backend", "internal/lease", "internal/sharing", "internal/shard")
 }
 
 func (p *pkg) coreFaults() []string {

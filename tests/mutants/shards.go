@@ -1,0 +1,77 @@
+package main
+
+// shardMutants are bugs in shard groups and in Lock.Wanted.
+var shardMutants = []mutant{
+	{
+		name: "shards/move-does-not-wait",
+		file: "shards_work.go",
+		old:  "time.NewTimer(w.g.cfg.DrainTimeout)",
+		new:  "time.NewTimer(time.Nanosecond)",
+		pkg:  ".",
+		test: "^TestShardMoveWaitsUpToTheDrainTimeout$",
+	},
+	{
+		name: "shards/function-runs-twice",
+		file: "shards_work.go",
+		old:  "if earlier != nil {",
+		new:  "if earlier != nil && false {",
+		pkg:  ".",
+		test: "^TestShardFunctionNeverRunsTwice$",
+	},
+	{
+		name: "shards/outlive-the-membership",
+		file: "shards_member.go",
+		old:  "s.ctx = lock.Context(context.WithoutCancel(ctx))",
+		new:  "s.ctx = context.WithoutCancel(ctx)",
+		pkg:  ".",
+		test: "^TestShardsEndWithTheMembership$",
+	},
+	{
+		name: "shards/members-share-an-owner",
+		file: "shards.go",
+		old:  `g.m.Acquire(WithOwner(ctx, ""), key`,
+		new:  `g.m.Acquire(ctx, key`,
+		pkg:  ".",
+		test: "^TestShardMembersOnOneManager$",
+	},
+	{
+		name: "shards/failed-read-means-no-members",
+		file: "shards_poll.go",
+		old:  "\t\treturn nil, false\n",
+		new:  "\t\ts.stopTasks()\n\t\treturn nil, false\n",
+		pkg:  ".",
+		test: "^TestShardsStayOnASlowStore$/reads_fail",
+	},
+	{
+		name: "shards/another-count-is-admitted",
+		file: "shards_poll.go",
+		old:  "admission := roster.Admit(s.name)",
+		new:  "admission := shard.Admitted",
+		pkg:  ".",
+		test: "^TestShardCountsMustAgree$/at_the_same_moment",
+	},
+	{
+		name: "shards/gives-up-below-the-quota",
+		file: "internal/shard/plan.go",
+		old:  "shards[max(len(shards)-limit, 0):]",
+		new:  "shards[0*limit:]",
+		pkg:  "./internal/shard",
+		test: "^TestPlan$",
+	},
+	{
+		name: "shards/gives-up-without-a-successor",
+		file: "internal/shard/plan.go",
+		old:  `v.Held[s.Shard] && s.Successor != ""`,
+		new:  `v.Held[s.Shard]`,
+		pkg:  "./internal/shard",
+		test: "^TestPlan$",
+	},
+	{
+		name: "wanted/own-earlier-wait-counts",
+		file: "wanted.go",
+		old:  "\tfor _, g := range m.watched[key][:before] {",
+		new:  "\tbefore = len(m.watched[key])\n\tfor _, g := range m.watched[key][:before] {",
+		pkg:  ".",
+		test: "^TestWantedIgnoresItsOwnEarlierWait$",
+	},
+}
