@@ -32,6 +32,8 @@ var backendCases = []string{
 	"AWaiterIsNoticed", "SharesFollowTheMembers", "AnotherSizeIsRefused",
 	"OneLeaderAfterAnother",
 	"OneRunPerTick",
+	"StandbyFinishesTheTick",
+	"EachItemHasOneHolder", "CallersInOrder",
 }
 
 // includes reports whether the case with this name runs.
@@ -55,6 +57,8 @@ var patterns = []pattern{
 	{"ShardGroup", shardGroups},
 	{"LeaderElection", elections},
 	{"Once", onces},
+	{"Takeover", takeovers},
+	{"Pool", pools},
 }
 
 // RunSynctest is like [Run], but runs each case in a [testing/synctest] bubble and also
