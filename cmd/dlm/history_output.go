@@ -10,6 +10,7 @@ import (
 
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timespec"
 	"github.com/go-dlm/dlm/history"
+	"github.com/go-dlm/dlm/internal/sharing"
 )
 
 // maxGapLines keeps the gaps of a busy journal from hiding the table.
@@ -107,6 +108,9 @@ func describeExit(h history.Hold) string {
 
 func describeReason(h history.Hold) string {
 	var parts []string
+	if sharing.TookOver(h.Owner) {
+		parts = append(parts, "took over an unfinished run")
+	}
 	if h.ForcedBy != "" {
 		parts = append(parts, "forced by "+h.ForcedBy)
 	}
@@ -202,6 +206,7 @@ type (
 		Outcome    history.Outcome `json:"outcome"`
 		Presumed   bool            `json:"presumed"`
 		Planned    bool            `json:"planned,omitempty"`
+		TookOver   bool            `json:"took_over,omitempty"`
 		Expires    time.Time       `json:"expires,omitzero"`
 		Reason     string          `json:"reason,omitempty"`
 		ForcedBy   string          `json:"forced_by,omitempty"`
@@ -238,7 +243,7 @@ func (r *historyReport) holdToJSON(h history.Hold) holdJSON {
 		Mode: modeOf(h), Permits: h.Permits, TTL: h.TTL.Milliseconds(), Waited: h.Waited.Milliseconds(),
 		End: r.local(h.End), Duration: r.duration(h).Milliseconds(),
 		Outcome: h.Outcome, Presumed: h.Presumed, Planned: h.Planned, Expires: r.local(h.Expires),
-		Reason: h.Reason, ForcedBy: h.ForcedBy, ExitStatus: h.ExitStatus,
+		Reason: h.Reason, ForcedBy: h.ForcedBy, ExitStatus: h.ExitStatus, TookOver: sharing.TookOver(h.Owner),
 	}
 	if !h.StartUnknown {
 		out.Start = r.local(h.Start)

@@ -17,6 +17,7 @@ import (
 	"github.com/go-dlm/dlm/cmd/dlm/internal/stop"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
+	"github.com/go-dlm/dlm/internal/sharing"
 )
 
 // storeTimeout is how long a release or an unscheduled renewal waits for a silent store.
@@ -28,6 +29,10 @@ type job struct {
 	opts    *runOptions
 	args    []string
 	renewed chan struct{} // has room for one
+
+	name string   // of the lock that is held, for messages; unlike request.name it names the item
+	item string   // of --any
+	tick *tickRun // of --takeover
 
 	plan *stop.Planner
 	proc child
@@ -44,6 +49,7 @@ type job struct {
 	lateLoss    *dlm.LostError     // a loss that only the release revealed
 
 	mu       sync.Mutex // guards the rest
+	heldKey  string     // the key whose events concern the command; set after name
 	renewErr error      // of the last renewal
 	kept     *dlm.Event // the lease that outlives this process for --min-hold
 }
@@ -51,7 +57,30 @@ type job struct {
 func newJob(req *request, opts *runOptions, args []string) *job {
 	j := &job{request: req, opts: opts, args: args, renewed: make(chan struct{}, 1)}
 	req.observer = j
+	switch {
+	case opts.items != nil:
+		req.obtain = j.takeItem // the key is not known yet
+		return j
+	case opts.takeover > 0:
+		req.obtain = j.claimTick
+	}
+	j.follow(req.key, req.name)
 	return j
+}
+
+// follow selects the lock whose events the job observes. The manager can have others, such
+// as that on a pool's queue.
+func (j *job) follow(key, name string) {
+	j.name = name
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.heldKey = key
+}
+
+func (j *job) follows(key string) bool {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return key == j.heldKey
 }
 
 // run is the whole job. The error carries the exit code.
@@ -59,6 +88,12 @@ func (j *job) run(ctx context.Context) error {
 	defer j.close()
 	if err := j.acquire(ctx); err != nil {
 		return beforeStart(err)
+	}
+	if j.item != "" {
+		j.follow(j.lock.Key, "the lock on "+quote(j.lock.Key))
+	}
+	if j.tick != nil && sharing.TookOver(j.lock.Value) {
+		j.notice("taking over the job on %s, which another host did not finish", quote(j.key))
 	}
 	err := j.supervise(ctx)
 	j.recordExit(ctx, err)
@@ -81,6 +116,9 @@ func beforeStart(err error) error {
 
 // Observe implements [dlm.Observer].
 func (j *job) Observe(e dlm.Event) {
+	if !j.follows(e.Key) {
+		return
+	}
 	switch e.Kind {
 	case dlm.EventReleased:
 		j.noteKept(e)
@@ -210,11 +248,14 @@ func (j *job) environ() []string {
 		held = append(held, j.lock.Value)
 	}
 	vars := []string{
-		"DLM_KEY=" + j.key,
+		"DLM_KEY=" + j.lock.Key,
 		"DLM_TOKEN=" + strconv.FormatInt(j.lock.Token, 10),
 		"DLM_DEADLINE=" + deadline.Format(time.RFC3339Nano),
 		envHeld + "=" + strings.Join(held, " "),
 		envParentStore + "=" + j.store.String(),
+	}
+	if j.item != "" {
+		vars = append(vars, "DLM_ITEM="+j.item)
 	}
 	if j.app.journalURL != "" {
 		vars = append(vars, envJournal+"="+j.app.journalURL)
@@ -326,7 +367,7 @@ var lossCauses = map[dlm.LostReason]string{
 func (j *job) finish(ctx context.Context) error {
 	lost := j.lock.Err() != nil
 	if !lost {
-		err := j.releaseAfterMinHold(ctx)
+		err := j.endLock(ctx)
 		if loss, ok := errors.AsType[*dlm.LostError](err); ok && loss.Reason != dlm.ReasonExpired {
 			// It was taken away while the command ran, and not noticed.
 			lost, j.lateLoss = true, loss
@@ -350,6 +391,14 @@ func (j *job) finish(ctx context.Context) error {
 		return &exitError{code: j.status.ExitStatus()}
 	}
 	return nil
+}
+
+// endLock gives the lock up after the command has run.
+func (j *job) endLock(ctx context.Context) error {
+	if j.tick != nil {
+		return j.endTick()
+	}
+	return j.releaseAfterMinHold(ctx)
 }
 
 func (j *job) release() error {

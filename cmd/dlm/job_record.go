@@ -20,7 +20,7 @@ type holdReporter interface {
 // ObserveLease implements [dlm.LeaseObserver].
 func (j *job) ObserveLease(e dlm.Event) { j.noteKept(e) }
 
-// noteKept remembers a lease that the store keeps for --min-hold.
+// noteKept remembers a lease that the store keeps for --min-hold or --takeover.
 func (j *job) noteKept(e dlm.Event) {
 	if !e.Planned {
 		return
@@ -36,7 +36,7 @@ func (j *job) recordExit(ctx context.Context, err error) {
 	if exit, ok := errors.AsType[*exitError](err); ok {
 		code = exit.code
 	}
-	own := history.Hold{Key: j.key, Token: j.lock.Token, Owner: j.lock.Value, ExitStatus: &code}
+	own := history.Hold{Key: j.lock.Key, Token: j.lock.Token, Owner: j.lock.Value, ExitStatus: &code}
 	if j.recording != nil {
 		j.recording.recorder.Amend(own)
 	}

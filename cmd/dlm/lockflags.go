@@ -25,6 +25,7 @@ type lockOptions struct {
 	ttl          time.Duration
 	wait         time.Duration // 0 means no limit
 	acq          dlm.AcquireOptions
+	items        []string // if not nil, the key names a pool, and the lock is on one of these
 	exclusive    bool
 	quiet        bool
 	conflictCode int
@@ -118,6 +119,8 @@ func (o *lockOptions) resolveLabel() error {
 // describe names the requested lock in messages.
 func (o *lockOptions) describe(key string) string {
 	switch {
+	case o.items != nil:
+		return "an item of the pool " + quote(key)
 	case o.acq.Shared:
 		return "the shared lock on " + quote(key)
 	case o.acq.Limit > 1:

@@ -150,8 +150,8 @@ func (t *acquireTrace) snapshot() (owner string, state waitState, lastErr error)
 // terminal, otherwise every minute.
 func (r *request) monitor(ctx context.Context, states chan<- waitState) {
 	_, state, _ := r.trace.snapshot()
-	if len(r.enclosing) > 0 {
-		state = r.inspect(ctx) // a conflict names only one of the holders
+	if len(r.enclosing) > 0 || r.opts.items != nil {
+		state = r.inspect(ctx) // a conflict names only one of the holders, of one key
 	}
 	interval := time.Minute
 	if r.columns() > 0 {
@@ -176,6 +176,9 @@ func (r *request) monitor(ctx context.Context, states chan<- waitState) {
 
 // inspect reads the state of the key, and falls back to the last conflict.
 func (r *request) inspect(ctx context.Context) waitState {
+	if r.opts.items != nil {
+		return r.inspectPool(ctx)
+	}
 	// Cancelling a request can cost the connection that the lock is about to use.
 	info, err := r.manager.GetLock(context.WithoutCancel(ctx), r.key)
 	owner, state, _ := r.trace.snapshot()
@@ -189,7 +192,7 @@ func (r *request) inspect(ctx context.Context) waitState {
 	return state
 }
 
-// waitsForItself reports whether enclosing dlm run processes hold every slot.
+// waitsForItself reports whether enclosing dlm run processes hold every slot or item.
 // Owner values are unique, so the same key in another store does not match.
 func (r *request) waitsForItself(state waitState) bool {
 	n := 0
@@ -198,5 +201,5 @@ func (r *request) waitsForItself(state waitState) bool {
 			n++
 		}
 	}
-	return n >= r.opts.acq.Limit
+	return n >= max(r.opts.acq.Limit, len(r.opts.items))
 }

@@ -29,6 +29,8 @@ type request struct {
 	enclosing []string // see envHeld
 	detached  bool     // the lock must outlive this process
 	observer  dlm.Observer
+	// obtain takes the lock from the manager. It may be called again if the store was busy.
+	obtain    func(context.Context) (*dlm.Lock, error)
 	recording *recording
 	began     time.Time
 	signals   chan os.Signal
@@ -55,6 +57,7 @@ func (a *app) newRequest(opts *lockOptions, key string) (*request, error) {
 		messenger: newMessenger(a, opts.quiet), opts: opts, store: store, key: key, name: opts.describe(key),
 		enclosing: strings.Fields(held), began: time.Now(), signals: make(chan os.Signal, 32), queued: make(chan struct{}, 1),
 	}
+	r.obtain = func(ctx context.Context) (*dlm.Lock, error) { return r.manager.Acquire(ctx, key, opts.ttl, &opts.acq) }
 	r.recording = a.record(store, r.say)
 	r.trace.busy = make(chan error, 1)
 	r.trace.refused = func(err error) {
@@ -186,6 +189,7 @@ func (r *request) take(ctx context.Context) (err error) {
 	r.manager, err = dlm.NewManager(&r.trace, &dlm.LockConfig{
 		Observer:   dlm.Observers(r, r.observer, r.recording.observer()),
 		MaxRetries: retriesFor(r.tolerableOutage()),
+		Label:      r.opts.acq.Label,
 	})
 	if err != nil {
 		return err
@@ -200,7 +204,7 @@ func (r *request) take(ctx context.Context) (err error) {
 		defer cancel()
 	}
 	for {
-		r.lock, err = r.manager.Acquire(ctx, r.key, r.opts.ttl, &r.opts.acq)
+		r.lock, err = r.obtain(ctx)
 		// A busy store is no outage, so the manager's limit on retries does not end the wait.
 		if !isBusy(err) || r.opts.acq.NoWait || ctx.Err() != nil {
 			return err
@@ -234,20 +238,31 @@ func (r *request) failure(ctx context.Context, err error) error {
 	if _, state, _ := r.trace.snapshot(); state.failures > retriesFor(r.app.connectTimeout) || errors.Is(state.cause, dlm.ErrInvalid) {
 		return unavailable(ctx, r.store, state.cause)
 	}
+	if r.opts.items != nil {
+		return r.poolIsFull()
+	}
 	text := r.name + " is held by " + quote(held.Holder)
 	switch {
 	case slices.Contains(r.enclosing, held.Holder):
 		text = r.name + " is held by an enclosing dlm run"
-	case r.quiet && r.opts.flags.Changed("conflict-exit-code"):
+	case r.hidesConflicts():
 		return &exitError{code: r.opts.conflictCode}
 	case held.Holder == "":
 		text = r.name + " is not available"
 	}
-	if r.opts.wait > 0 {
-		text += fmt.Sprintf(" after waiting %v", r.opts.wait)
-	}
+	text += r.afterWaiting()
 	if held.Reason != "" {
 		text += ": " + held.Reason
 	}
 	return exitWith(r.opts.conflictCode, "not acquired: %s (see dlm get %s)", text, shellQuote(r.key))
+}
+
+func (r *request) hidesConflicts() bool { return r.quiet && r.opts.flags.Changed("conflict-exit-code") }
+
+// afterWaiting ends the message for a conflict.
+func (r *request) afterWaiting() string {
+	if r.opts.wait == 0 {
+		return ""
+	}
+	return fmt.Sprintf(" after waiting %v", r.opts.wait)
 }

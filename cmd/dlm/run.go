@@ -18,7 +18,8 @@ its descendants have exited. dlm renews the lock and forwards signals. If it
 cannot renew the lock, it stops COMMAND before the lock expires.
 
 To run a cron job on only one of several hosts, use --min-hold. It implies
---no-wait unless --wait is given.
+--no-wait unless --wait is given. With --takeover instead, the other hosts stand
+by, and one runs the job again if its host dies: it runs at least once.
 
 COMMAND gets DLM_KEY, DLM_TOKEN (the fencing token) and DLM_DEADLINE in its
 environment. The exit code is COMMAND's, or 75 if the lock is held; see dlm help
@@ -28,6 +29,7 @@ exit-codes. A time is a number of seconds or a duration such as 500ms, 10m or
 // runOptions are the flags of dlm run. A zero duration means that it is not set.
 type runOptions struct {
 	lockOptions
+	sharingOptions
 	grace, minHold, maxHold time.Duration
 	script                  string
 	leaveRunning            bool
@@ -42,7 +44,9 @@ func (a *app) runCommand() *cobra.Command {
 		Long:    runHelp,
 		Example: `  dlm run -w 10m deploy -- make deploy
   dlm run -n backup -c 'pg_dump app | gzip > app.sql.gz'
-  dlm run -q -E 0 --min-hold 5m --max-hold 1h nightly ./report.sh`,
+  dlm run -q -E 0 --min-hold 5m --max-hold 1h nightly ./report.sh
+  dlm run -q -E 0 --takeover 1h backup ./backup.sh
+  dlm run --any 0,1,2,3 gpus -c 'CUDA_VISIBLE_DEVICES=$DLM_ITEM ./train'`,
 		DisableFlagsInUseLine: true,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			key, argv, err := opts.splitArgs(a, args)
@@ -61,12 +65,13 @@ func (a *app) runCommand() *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.SetInterspersed(false)
-	opts.define(f)
+	opts.lockOptions.define(f)
 	f.StringVarP(&opts.script, "command", "c", "", "run this `text` with $SHELL -c")
 	f.BoolVarP(&opts.leaveRunning, "close", "o", false, "when COMMAND exits, release the lock and leave\nits descendants running, such as a daemon")
 	durationVar(f, &opts.minHold, "min-hold", "", 0, "keep the lock at least this long")
 	durationVar(f, &opts.maxHold, "max-hold", "", 0, "stop COMMAND after this long and exit with 124")
 	durationVar(f, &opts.grace, "grace", "", 0, "send SIGTERM this long before the lock expires\n(default: a third of the TTL, at most 10s)")
+	opts.sharingOptions.define(f)
 	return cmd
 }
 
@@ -115,6 +120,9 @@ func checkUnambiguous(argv []string) error {
 }
 
 func (o *runOptions) resolve(a *app) error {
+	if err := o.resolveSharing(a); err != nil {
+		return err
+	}
 	if o.minHold > 0 && !o.flags.Changed("wait") && !o.flags.Changed("no-wait") {
 		o.acq.NoWait = true // a host that waited would run the job again
 	}

@@ -1,0 +1,102 @@
+package main
+
+import (
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// startPrinting starts a dlm whose command prints its item and key, and runs until SIGUSR1.
+func startPrinting(t *testing.T, store string, flags ...string) *process {
+	t.Helper()
+	const script = `trap "exit 0" USR1; sleep 1000 & echo "got $DLM_ITEM $DLM_KEY" >&2; wait`
+	return startDLM(t, store, append(append([]string{"run"}, flags...), "gpus", "sh", "-c", script)...)
+}
+
+func TestAny(t *testing.T) {
+	t.Parallel()
+	store := newStore(t)
+	repair := acquire(t, manager(t, store), "gpus/a", nil)
+	holder := startPrinting(t, store, "--any", "a, b")
+	holder.says("got b gpus/b")
+
+	var waiters []*process
+	for range 3 {
+		p := startPrinting(t, store, "--any", "a,b")
+		p.says("waiting for an item of the pool gpus")
+		waiters = append(waiters, p)
+	}
+	waiters[0].signal(syscall.SIGTERM)
+	waiters[0].expect(143)
+	holder.signal(syscall.SIGUSR1)
+	holder.expect(0)
+	waiters[1].says("got b gpus/b")
+	if err := repair.Release(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	waiters[2].says("got a gpus/a")
+
+	ok(t, store, "release", "--force", "gpus/a")
+	waiters[2].says("lost the lock on gpus/a")
+	waiters[2].expect(79)
+}
+
+func TestAnyOfFullPool(t *testing.T) {
+	for flags, c := range map[string]struct {
+		message string
+		after   time.Duration
+	}{
+		"-n":       {"no item of the pool k is free (see dlm ls k)", 0},
+		"-w 2m":    {"is free after waiting 2m0s", 2 * time.Minute},
+		"-w 2m -q": {"", 2 * time.Minute},
+	} {
+		inVirtualTime(t, func(t *testing.T, h *virtualHost) {
+			acquire(t, h.other, "k/a", nil)
+			acquire(t, h.other, "k/b", nil)
+			h.run("--any a --any b -E 9 " + flags)
+			want := []logEntry{{"dlm exits", c.after}}
+			if c.after > 0 {
+				want = []logEntry{{"release", c.after}, want[0]} // of the pool's queue
+			}
+			h.expect(9, c.message, want...)
+		})
+	}
+}
+
+func TestAnyNestedInAllItems(t *testing.T) {
+	t.Parallel()
+	run := []string{"run", "--any", "a,b", "p", "--"}
+	nested := append([]string{binary()}, run...)
+	args := append(append(append(run[:len(run):len(run)], nested...), nested...), "true")
+	if code, _, msg := runDLM(t, newStore(t), args...); code != 75 || !isMessage(msg, "deadlock") {
+		t.Errorf("exit code %d: %s", code, msg)
+	}
+}
+
+func TestSharingFlagsAreRefused(t *testing.T) {
+	t.Parallel()
+	env := map[string]string{"DLM_BACKEND": newStore(t)}
+	cases := map[string]string{
+		"--takeover 0":             "must be between 1s and",
+		"--takeover 1m --ttl 31s":  "at most half of --takeover",
+		"--takeover 30s --grace 6": "half the TTL",
+		"--retry-failed":           "needs --takeover",
+		"--any=":                   "empty item",
+		"--any a,,b":               "empty item",
+		"--any a,b,a":              `item "a" twice`,
+	}
+	for flag, others := range map[string]string{
+		"--takeover 1h": "--any=a -s --slots=2 --resize --min-hold=1 -w=1 -n",
+		"--any a":       "-s --slots=2 --resize --min-hold=1",
+	} {
+		for other := range strings.FieldsSeq(others) {
+			cases[flag+" "+other] = "cannot be combined"
+		}
+	}
+	for flags, want := range cases {
+		if code, _, msg := call(t.Context(), env, strings.Fields("run "+flags+" k true")...); code != 64 || !isMessage(msg, want) {
+			t.Errorf("%s: exit code %d, want 64 and %q: %s", flags, code, want, msg)
+		}
+	}
+}
