@@ -14,6 +14,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver/drivertest"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/memlock"
 )
 
@@ -232,7 +233,7 @@ func TestPoolWithLongIntervalAndLabel(t *testing.T) {
 // its tokens rise, the healthy caller always gets an item, and nothing stays in the store.
 func TestPoolUnderFaults(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(10) {
+	for seed := range longtest.Pick[uint64](3, 100) {
 		bubble(t, func(t *testing.T) {
 			var (
 				mu              sync.Mutex

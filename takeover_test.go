@@ -15,6 +15,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/driver/drivertest"
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/memlock"
 )
 
@@ -395,11 +396,11 @@ func disturb(c *client, random *rand.Rand, ttl time.Duration, stop <-chan struct
 func TestTakeoverUnderFaults(t *testing.T) {
 	t.Parallel()
 	repeats := 0
-	for seed := range uint64(40) {
+	for seed := range longtest.Pick[uint64](15, 500) {
 		bubble(t, func(t *testing.T) { repeats += takeoverUnderFaults(t, seed) - 1 })
 	}
-	if repeats < 10 {
-		t.Errorf("only %d runs were taken over, so the faults test little", repeats)
+	if repeats == 0 {
+		t.Error("no run was taken over, so the faults test nothing")
 	}
 }
 

@@ -36,10 +36,20 @@ func TestAny(t *testing.T) {
 		t.Fatal(err)
 	}
 	waiters[2].says("got a gpus/a")
+}
 
-	ok(t, store, "release", "--force", "gpus/a")
-	waiters[2].says("lost the lock on gpus/a")
-	waiters[2].expect(79)
+// With all defaults, the command runs through several renewals, and stops when its item is lost.
+func TestAnyItemIsLost(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, h *virtualHost) {
+		h.run("--any a,b")
+		h.sleepUntil(2 * time.Minute)
+		if _, err := h.other.ForceRelease(t.Context(), "k/a", 0); err != nil {
+			t.Fatal(err)
+		}
+		if code := <-h.code; code != 79 || !isMessage(h.stderr.String(), "lost the lock on k/a") {
+			t.Errorf("exit code %d: %s", code, &h.stderr)
+		}
+	})
 }
 
 func TestAnyOfFullPool(t *testing.T) {
