@@ -22,7 +22,8 @@ type Options struct {
 	// 10ms and 1h, and defaults to 10s.
 	LivenessWindow time.Duration
 	// PollInterval is how often the first waiter of a key reads its row. Later waiters read
-	// less often. It is between 1ms and 1m, and defaults to 50ms.
+	// less often. Right after a hand-over, the interval shrinks to as little as 5ms. It is
+	// between 1ms and 1m, and defaults to 50ms.
 	PollInterval time.Duration
 	// ClockSkew is how far a replica's clock can be ahead of the primary's when it takes
 	// over. A crashed holder's lock can last this much longer. At most 1h. Defaults to none.

@@ -29,6 +29,8 @@ type key struct {
 	conflicts     int      // since a call was last served
 	used          time.Duration
 	waiters       map[string]waiter // by owner
+	lastToken     int64             // of the view, as of the last call of notify
+	lastGrant     time.Duration     // when notify first saw that token
 	stopFollowing context.CancelFunc
 	polling       <-chan struct{} // closed when the last poll has ended or is overdue; may be nil
 

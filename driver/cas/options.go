@@ -16,8 +16,9 @@ type Options struct {
 	// 10ms and 1h, and defaults to 10s.
 	LivenessWindow time.Duration
 	// PollInterval is how often the first waiter of a key reads its record, unless it
-	// watches it. The n-th client in the queue reads n times less often. It is between 1ms
-	// and 1m, and defaults to 50ms.
+	// watches it. The n-th client in the queue reads n times less often. Right after a
+	// hand-over, the interval shrinks to as little as 5ms. It is between 1ms and 1m, and
+	// defaults to 50ms.
 	PollInterval time.Duration
 	// MaxRecordSize is the store's limit on [Write.Data], in bytes. A key admits no more
 	// holders or waiters at three quarters of it. It is at least 4 KiB, and defaults to 256 KiB.

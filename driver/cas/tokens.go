@@ -28,12 +28,42 @@ type tokenRequest struct {
 	// The results are read and written during a turn.
 	first int64
 	at    time.Time // by the store's clock
+	read  floorReading
+}
+
+// floorReading is what a request has learned from the floor, although it may lose the race
+// to write it. Tokens need not differ between keys. So once other clients have raised the
+// floor far enough, the request takes the tokens below it without a write. A crowd then
+// needs a few writes in all, instead of one after the other for each client.
+type floorReading struct {
+	// The record that existed before the floor was read.
+	incarnation, server string
+	// above is at least the floor and the store's clock, and so at least every token of an
+	// earlier incarnation. It is 0 if the floor has not been read.
+	above int64
+	at    time.Time     // by the store's clock
+	seen  time.Duration // by the backend's
+}
+
+// takeBelow gives r the highest tokens that the floor covers, if all are above its reading.
+func (r *tokenRequest) takeBelow(f floor) bool {
+	if r.read.above == 0 || f.Last-r.count < max(r.read.above, r.above) {
+		return false
+	}
+	r.first, r.at = f.Last-r.count+1, r.read.at
+	return true
 }
 
 // reserve returns a block of at least count tokens for the record of v. They are above
 // those of all its earlier incarnations, whose blocks were reserved before it existed.
-func (b *Backend) reserve(ctx context.Context, v *view, count int64, overdue <-chan struct{}) (reservation, error) {
-	t, request := &b.tokens, &tokenRequest{above: v.LastToken, count: count + blockSize}
+// read carries a reading from a call that has lost a race to its retry.
+func (b *Backend) reserve(ctx context.Context, v *view, count int64, read *floorReading, overdue <-chan struct{}) (reservation, error) {
+	t, request := &b.tokens, &tokenRequest{above: v.LastToken, count: count + blockSize, read: *read}
+	*read = floorReading{}
+	// An old reading may precede a restore, like an old reservation.
+	if r := request.read; r.incarnation != v.Incarnation || r.server != v.server || b.now()-r.seen > lingerTime {
+		request.read = floorReading{incarnation: v.Incarnation, server: v.server}
+	}
 	t.mu.Lock()
 	t.pending = append(t.pending, request)
 	t.mu.Unlock()
@@ -50,7 +80,9 @@ func (b *Backend) reserve(ctx context.Context, v *view, count int64, overdue <-c
 		return reservation{}, ctx.Err()
 	}
 	if request.first == 0 {
-		if err := b.raiseFloor(ctx); err != nil {
+		err := b.raiseFloor(ctx)
+		if request.first == 0 {
+			*read = request.read
 			return reservation{}, err
 		}
 	}
@@ -74,8 +106,18 @@ func (t *tokenSource) forward(overdue <-chan struct{}) (stop func()) {
 	return func() { stopped <- struct{}{} }
 }
 
-// raiseFloor serves all pending requests. It runs during a turn.
+// unserved returns the pending requests that have no tokens yet. It runs during a turn.
+func (t *tokenSource) unserved() []*tokenRequest {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(t.pending), func(r *tokenRequest) bool { return r.first != 0 })
+}
+
+// raiseFloor serves all pending requests, or returns an error. It runs during a turn.
 func (b *Backend) raiseFloor(ctx context.Context) error {
+	// The record of a later request may be younger than the response. Only a successful
+	// write proves that the floor was still the same then.
+	earlier := b.tokens.unserved()
 	rec, err := send(ctx, b, b.tokens.overdue, func(ctx context.Context) (Record, error) { return b.store.Get(ctx, FloorKey) })
 	if err != nil {
 		return err
@@ -87,9 +129,15 @@ func (b *Backend) raiseFloor(ctx context.Context) error {
 			return err
 		}
 	}
-	b.tokens.mu.Lock()
-	requests := slices.DeleteFunc(slices.Clone(b.tokens.pending), func(r *tokenRequest) bool { return r.first != 0 })
-	b.tokens.mu.Unlock()
+	for _, r := range earlier {
+		if r.read.above == 0 {
+			r.read.above, r.read.at, r.read.seen = max(f.Last, now), time.UnixMicro(now), b.now()
+		}
+	}
+	requests := slices.DeleteFunc(b.tokens.unserved(), func(r *tokenRequest) bool { return r.takeBelow(f) })
+	if len(requests) == 0 {
+		return nil
+	}
 
 	firsts := make([]int64, len(requests))
 	for i, r := range requests {

@@ -2,6 +2,7 @@ package cas_test
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -249,4 +250,97 @@ func TestFormat1(t *testing.T) {
 			t.Errorf("the next token is %d", lease.Token)
 		}
 	})
+}
+
+func TestCrowdOfProcessesTakesNewKeys(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct{ resolution, skew time.Duration }{
+		"exact clock":                    {},
+		"coarse clock":                   {resolution: time.Second},
+		"coarse clock, far from our own": {time.Second, -time.Hour},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				const processes, callTimeout = 100, 5 * time.Second
+				s := newServer()
+				s.resolution, s.offset = tt.resolution, tt.skew
+				ctx, cancel := context.WithTimeout(t.Context(), callTimeout)
+				defer cancel()
+				var callers sync.WaitGroup
+				for i := range processes {
+					b := open(t, &conn{server: s, delay: 10*time.Millisecond + time.Duration(i)*time.Microsecond}, cas.Options{ClockResolution: tt.resolution})
+					callers.Go(func() {
+						if _, err := b.Acquire(ctx, request(fmt.Sprint(i), "a", time.Minute)); err != nil {
+							t.Error(err)
+						}
+					})
+				}
+				began := time.Now()
+				callers.Wait()
+				_, writes := s.count()
+				t.Logf("%v, %d writes of the floor", time.Since(began), writes-2*processes)
+				if floorWrites := writes - 2*processes; floorWrites > processes/2 {
+					t.Errorf("the floor was written %d times", floorWrites)
+				}
+			})
+		})
+	}
+}
+
+// A client loses the race for the floor. Its tokens must lie above those that its key has
+// had, and below those that it will have, although the store's clock stands still.
+func TestTokensRiseAfterLostRaceForTheFloor(t *testing.T) {
+	t.Parallel()
+	// setFloor stands for a write that reserves too little for the loser.
+	setFloor := func(s *server, last int64) {
+		data := fmt.Appendf(nil, `{"format":1,"write":"A","last":%d}`, last)
+		s.locked(func() { s.set(cas.FloorKey, cas.Record{Data: data, Version: "A"}) })
+	}
+	for name, tt := range map[string]struct {
+		rival           func(t *testing.T, s *server, last int64) (newLast int64)
+		wantFloorWrites int
+	}{
+		"the rival reserves enough": {func(t *testing.T, s *server, last int64) int64 {
+			acquire(t, s.open(t), "other", "a", time.Minute)
+			return last
+		}, 1},
+		"the rival reserves too little": {func(_ *testing.T, s *server, last int64) int64 {
+			setFloor(s, last+256) // one above the block of the first client
+			return last
+		}, 2},
+		"the key has a whole life meanwhile": {func(t *testing.T, s *server, _ int64) int64 {
+			other := s.open(t)
+			last := cycle(t, other)
+			_ = other.Close() // deletes the record
+			return last
+		}, 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newServer()
+				s.resolution = time.Hour
+				first := open(t, &conn{server: s}, cas.Options{})
+				cycle(t, first)
+				last := cycle(t, first)
+				_ = first.Close()
+
+				floorWrites := 0
+				loser := open(t, &conn{server: s, onPut: func(w cas.Write, send func() (cas.Record, error)) (cas.Record, error) {
+					if w.Key == cas.FloorKey {
+						floorWrites++
+					}
+					if w.Key == cas.FloorKey && floorWrites == 1 {
+						last = tt.rival(t, s, last)
+					}
+					return send()
+				}}, cas.Options{})
+				token := cycle(t, loser)
+				_ = loser.Close()
+				next := cycle(t, open(t, &conn{server: s}, cas.Options{}))
+				if token <= last || next <= token || floorWrites != tt.wantFloorWrites {
+					t.Errorf("tokens %d, %d, %d after %d attempts to write the floor, want %d", last, token, next, floorWrites, tt.wantFloorWrites)
+				}
+			})
+		})
+	}
 }

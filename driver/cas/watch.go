@@ -36,6 +36,9 @@ func (k *key) addWaiter(c *call, asked time.Duration) {
 func (k *key) notify() {
 	follow := false
 	if len(k.waiters) > 0 {
+		if k.view.LastToken != k.lastToken {
+			k.lastToken, k.lastGrant = k.view.LastToken, k.view.seen
+		}
 		for _, e := range k.view.Grants {
 			if w, ok := k.waiters[e.Owner]; ok && e.Unconfirmed {
 				k.b.hub.Send(w.manager, events.Wake(k.name, e.Owner))
@@ -66,8 +69,8 @@ func (k *key) notify() {
 func (k *key) follow(ctx context.Context) {
 	watcher, canWatch := k.b.store.(Watcher)
 	for failures := 0; ctx.Err() == nil; {
-		ahead, due := k.place()
-		started, pause := k.b.now(), k.b.opts.PollInterval
+		ahead, untilPoll := k.place()
+		started, pause := k.b.now(), k.pauseFor(untilPoll)
 		if canWatch && ahead < frontClients {
 			_ = k.watch(ctx, watcher) // waiters see the store's errors in their own calls
 			if failures++; k.b.now()-started > k.b.life {
@@ -75,9 +78,11 @@ func (k *key) follow(ctx context.Context) {
 			}
 			pause = task.Backoff(failures)
 			_ = k.poll(ctx)
-		} else if due {
-			if failures++; k.poll(ctx) == nil {
-				failures = 0
+		} else if untilPoll <= 0 {
+			failures++
+			if k.poll(ctx) == nil {
+				_, untilPoll = k.place()
+				failures, pause = 0, k.pauseFor(untilPoll)
 			} else {
 				pause = task.Backoff(failures)
 			}
@@ -86,11 +91,17 @@ func (k *key) follow(ctx context.Context) {
 	}
 }
 
-// place returns how many clients have a ticket before our first, and whether a poll is due.
-func (k *key) place() (ahead int, due bool) {
+// pauseFor returns the sleep before a poll. It is short enough to notice that a write of
+// our own has changed our place.
+func (k *key) pauseFor(untilPoll time.Duration) time.Duration {
+	return min(max(untilPoll, fastestPoll), k.b.opts.PollInterval)
+}
+
+// place returns how many clients have a ticket before our first, and the time until a poll is due.
+func (k *key) place() (ahead int, untilPoll time.Duration) {
 	v, now := k.b.cachedView(k.name), k.b.now()
 	if v == nil {
-		return 0, false
+		return 0, k.b.opts.PollInterval
 	}
 	clients, period := make(map[string]bool), time.Duration(math.MaxInt64)
 	for _, e := range v.Tickets {
@@ -102,7 +113,25 @@ func (k *key) place() (ahead int, due bool) {
 			clients[e.Client] = true
 		}
 	}
-	return len(clients), now-v.seen >= min(period, k.b.opts.PollInterval*time.Duration(len(clients)+1))
+	ahead = len(clients)
+	period = min(period, k.pollInterval(v, ahead)*time.Duration(ahead+1))
+	return ahead, period - (now - v.seen)
+}
+
+// fastestPoll is the poll interval right after a hand-over.
+const fastestPoll = 5 * time.Millisecond
+
+// pollInterval is a quarter of the time for which the key has stayed with its holder, up to
+// Options.PollInterval. A queue of short holds then moves quickly, and a long hold costs about
+// ten more reads. Clients at the back of the queue, or on a slow store, would only add load.
+func (k *key) pollInterval(v *view, ahead int) time.Duration {
+	if ahead >= frontClients {
+		return k.b.opts.PollInterval
+	}
+	k.b.mu.Lock()
+	held := v.seen - k.lastGrant
+	k.b.mu.Unlock()
+	return min(max(held/4, time.Duration(k.b.readTime.Load()), fastestPoll), k.b.opts.PollInterval)
 }
 
 func (k *key) watch(ctx context.Context, watcher Watcher) (err error) {

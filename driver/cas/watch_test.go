@@ -2,6 +2,7 @@ package cas_test
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -57,4 +58,57 @@ func TestProcessWithOneKeyNeedsOneConnection(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestQueueOfShortHoldsMovesQuickly(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const processes, turns, hold = 16, 10, time.Millisecond
+		s := newServer()
+		began := time.Now()
+		var callers sync.WaitGroup
+		for range processes {
+			m := manage(t, open(t, &conn{server: s, delay: 100 * time.Microsecond}, cas.Options{}))
+			callers.Go(func() {
+				for range turns {
+					l, err := m.AcquireLock(t.Context(), "k", time.Minute)
+					if err != nil {
+						t.Error(err)
+						return
+					}
+					time.Sleep(hold)
+					_ = l.Release(t.Context())
+				}
+			})
+		}
+		callers.Wait()
+		gap := time.Since(began)/(processes*turns) - hold
+		t.Logf("a hand-over took %v", gap)
+		if gap > 15*time.Millisecond {
+			t.Errorf("a hand-over took %v, want at most 15ms", gap)
+		}
+	})
+}
+
+func TestPollsSlowDownDuringLongHold(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer()
+		lease := acquire(t, s.open(t), "k", "holder", time.Minute)
+		m := manage(t, s.open(t))
+		var waiter sync.WaitGroup
+		waiter.Go(func() {
+			if _, err := m.AcquireLock(t.Context(), "k", time.Minute); err != nil {
+				t.Error(err)
+			}
+		})
+		time.Sleep(time.Second)
+		before, _ := s.count()
+		time.Sleep(500 * time.Millisecond)
+		if after, _ := s.count(); after-before != 10 {
+			t.Errorf("%d requests in 500ms, want one every 50ms", after-before)
+		}
+		release(t, s.open(t), lease)
+		waiter.Wait()
+	})
 }

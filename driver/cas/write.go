@@ -35,6 +35,7 @@ type attempt struct {
 	at      time.Duration
 	results []result
 	writeID string
+	floor   floorReading // of a reservation that lost a race, in this attempt or the one before
 	// rivals is how many other clients have grants if a holder waits, and otherwise -1.
 	rivals int
 	pause  time.Duration
@@ -148,6 +149,9 @@ func (k *key) try(a, failed *attempt) (err error) {
 	}
 	k.awaitPoll(a)
 	a.began = k.b.now()
+	if failed != nil {
+		a.floor = failed.floor
+	}
 	v := k.b.cachedView(k.name)
 	if v == nil || failed != nil || k.b.likelyStale(v) {
 		if v, err = k.refresh(a); err != nil {
@@ -192,7 +196,7 @@ func (k *key) try(a, failed *attempt) (err error) {
 			// could come and go in between, with higher tokens.
 			v, err = k.put(a.ctx, v, state{header: newHeader(), Incarnation: newID()}, driver.KeyInfo{Key: k.name})
 		default:
-			k.spare, err = k.b.reserve(a.ctx, v, s.missingTokens(), k.overdue)
+			k.spare, err = k.b.reserve(a.ctx, v, s.missingTokens(), &a.floor, k.overdue)
 		}
 	}
 	return err

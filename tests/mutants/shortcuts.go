@@ -9,4 +9,18 @@ var shortcutMutants = []mutant{
 		new:  "",
 		pkg:  "./internal/suspend", test: "^TestCacheNoticesSuspend$",
 	},
+	{
+		name: "shortcuts/loser-takes-tokens-below-its-reading",
+		file: "driver/cas/tokens.go",
+		old:  "f.Last-r.count < max(r.read.above, r.above)",
+		new:  "f.Last <= max(r.read.above, r.above)",
+		pkg:  "./driver/cas", test: "^TestTokensRiseAfterLostRaceForTheFloor$",
+	},
+	{
+		name: "shortcuts/reading-outlives-its-record",
+		file: "driver/cas/tokens.go",
+		old:  "r.incarnation != v.Incarnation || ",
+		new:  "",
+		pkg:  "./driver/cas", test: "^TestTokensRiseAfterLostRaceForTheFloor$",
+	},
 }
