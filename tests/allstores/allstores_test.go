@@ -21,6 +21,7 @@ import (
 	_ "github.com/go-dlm/dlm/backends/zklock"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/observe/promdlm"
+	"github.com/go-dlm/dlm/tests/cost"
 	"github.com/go-dlm/dlm/tests/rig"
 	"github.com/go-dlm/dlm/tests/servers"
 )
@@ -28,7 +29,23 @@ import (
 // ttl does not run out during a scenario.
 const ttl = time.Minute
 
+// ownStores start the stores that are not in rig.Stores, and return their URLs. Only their
+// cost is checked here.
+var ownStores = map[string]func(*testing.T) string{
+	"memory": func(*testing.T) string { return "memory" },
+	"raft": func(t *testing.T) string {
+		return "dlm://" + servers.StartDLMCluster(t, 1, servers.DLMConfig{})[0].Addr()
+	},
+}
+
 func TestAllStores(t *testing.T) {
+	guard := cost.NewGuard(t)
+	for name, start := range ownStores {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			t.Run("Cost", func(t *testing.T) { guard.Check(t, name, start(t)) })
+		})
+	}
 	for _, kind := range rig.Stores {
 		t.Run(kind.Name, func(t *testing.T) {
 			t.Parallel()
@@ -36,6 +53,7 @@ func TestAllStores(t *testing.T) {
 			if kind.Name == "redis-quorum" {
 				s.URL += "?node_timeout=5s" // GetLock, ListLocks and Extend are not retried
 			}
+			t.Run("Cost", func(t *testing.T) { guard.Check(t, kind.Name, s.URL) })
 			t.Run("CloseDuringFunction", s.closeDuringFunction)
 			if param, ok := shortSessions[kind.Name]; ok {
 				t.Run("CloseOutlastsSession", store{rig.Store{URL: s.URL + param}}.closeOutlastsSession)
