@@ -16,7 +16,7 @@ const (
 
 	// The values of the scripts' retention argument without KeepTokens; see lua/record.lua.
 	retainBriefly = -int64(30 * time.Second / time.Millisecond)
-	retainNot     = -1
+	retainNot     = server.RetainNot
 )
 
 // retention decides how long records outlive their grants. It is safe for concurrent use.

@@ -48,8 +48,8 @@ var storeMutants = []mutant{
 	{
 		name: "redis/merged-calls-share-ttl",
 		file: "backends/redislock/internal/server/merge.go",
-		old:  "return r.Args[i] != arg",
-		new:  "return i != 1 && r.Args[i] != arg",
+		old:  "r.Plain.TTL, 10",
+		new:  "first.TTL, 10",
 		pkg:  "./tests/redislock", test: "^TestSingleMergedArguments$",
 	},
 	{
@@ -62,8 +62,8 @@ var storeMutants = []mutant{
 	{
 		name: "redis/shared-grant-not-read-back",
 		file: "backends/redislock/internal/server/topology.go",
-		old:  "holds = strings.HasSuffix(header, r.Owners[i]) || fields[1] != nil",
-		new:  "holds = strings.HasSuffix(header, r.Owners[i]) || fields[1] == nil",
+		old:  "holds = strings.HasSuffix(header, read.owner)",
+		new:  "holds = strings.HasSuffix(header, read.owner) || header == \"\"",
 		pkg:  "./tests/redislock", test: "^TestShardsAfterSurvey$",
 	},
 	{

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -106,20 +105,10 @@ func TestScriptsDeclareKeys(t *testing.T) {
 	c := r.client(redis.Options{})
 	c.AddHook(strictKeys{})
 	makeEveryCall(t, c, nil)
-	b := backend(t, c, redislock.Options{})
-	const callers = 30
-	r.until("calls are batched", func() bool {
-		before := r.s.Commands()["eval"]
-		var wg sync.WaitGroup
-		for i := range callers {
-			wg.Go(func() {
-				lease, err := b.Acquire(t.Context(), driver.Request{Key: fmt.Sprint(i), Owner: "a", TTL: time.Minute, Limit: 2})
-				if err := errors.Join(err, b.Release(t.Context(), lease)); err != nil {
-					t.Error(err)
-				}
-			})
-		}
-		wg.Wait()
-		return r.s.Commands()["eval"]-before < 2*callers
+	w, b := watchMerges(c), backend(t, c, redislock.Options{})
+	r.until("both plain scripts have run", func() bool {
+		mergePairs(t, b)
+		commands := r.s.Commands()
+		return w.merged.Load() > 0 && commands["exists"] > 0 && commands["del"] > 0
 	})
 }

@@ -279,7 +279,7 @@ func TestSingleMergedArguments(t *testing.T) {
 			}
 			concurrently(callers, func(i int) { errs[i] = b.Release(t.Context(), leases[i]) })
 			must(t, errors.Join(errs...))
-			return shared
+			return shared || name == "limit" // permits are not merged
 		})
 	}
 }

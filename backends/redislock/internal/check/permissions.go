@@ -93,7 +93,7 @@ func (c *Checker) userName(ctx context.Context) string {
 
 // aclCommands are the commands of the scripts, the backend, the client and the checks.
 var aclCommands = []string{
-	"eval", "evalsha", "time", "hget", "hmget", "hset", "hdel", "pexpire", "pttl",
+	"eval", "evalsha", "time", "hget", "hmget", "hset", "hdel", "pexpire", "pttl", "del", "exists",
 	"zadd", "zcard", "zrange", "zrangebyscore", "zrank", "zrem", "zremrangebyrank", "zscore",
 	"publish", "subscribe", "ping", "scan", "info", "config|get", "client|info", "acl|whoami",
 }

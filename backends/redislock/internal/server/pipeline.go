@@ -10,6 +10,37 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
+// sourceRule says which commands of a pipeline carry their script's source instead of its SHA-1.
+// A request goes through these in order, for as long as the server does not know its script.
+type sourceRule int
+
+const (
+	noSource sourceRule = iota
+	// firstSource is for the first command of each script, which loads it for the others.
+	firstSource
+	// everySource is needed if that command was refused, or went to another server behind a proxy.
+	everySource
+)
+
+// applies reports whether the last of some requests carries its source.
+func (rule sourceRule) applies(requests []*request) bool {
+	if rule != firstSource {
+		return rule == everySource
+	}
+	last := len(requests) - 1
+	return !slices.ContainsFunc(requests[:last], func(r *request) bool { return r.Script == requests[last].Script })
+}
+
+// uncached returns the requests whose scripts the server did not know.
+func uncached(batch []*request) (requests []*request) {
+	for _, r := range batch {
+		if HasCode(r.err, "NOSCRIPT") {
+			requests = append(requests, r)
+		}
+	}
+	return requests
+}
+
 // runBatch sets the reply or the error of each request.
 func (c *Conn) runBatch(batch []*request) {
 	ctx, cancel := batchContext(batch)
@@ -17,10 +48,10 @@ func (c *Conn) runBatch(batch []*request) {
 	if c.Cluster != nil {
 		defer time.AfterFunc(hungNodeDelay, c.reloadSlots).Stop()
 	}
-	c.runPipeline(ctx, batch, false)
-	uncached := slices.DeleteFunc(slices.Clone(batch), func(r *request) bool { return !HasCode(r.err, "NOSCRIPT") })
-	if len(uncached) > 0 {
-		c.runPipeline(ctx, uncached, true)
+	pending := batch
+	for sources := noSource; sources <= everySource && len(pending) > 0; sources++ {
+		c.runPipeline(ctx, pending, sources)
+		pending = uncached(pending)
 	}
 	if slices.ContainsFunc(batch, func(r *request) bool { return suggestsFailover(r.err) }) {
 		c.reloadSlots()
@@ -48,7 +79,7 @@ func batchContext(batch []*request) (context.Context, context.CancelFunc) {
 
 // runPipeline uses a pipeline even for one request. go-redis has a separate pool for
 // pipelines, so locks keep working while the application's commands fill the main pool.
-func (c *Conn) runPipeline(ctx context.Context, batch []*request, withSource bool) {
+func (c *Conn) runPipeline(ctx context.Context, batch []*request, sources sourceRule) {
 	replicas := c.replicasFor(batch)
 	ack := replicas > 0
 	pipe, direct := c.pipelineFor(ctx, batch, ack)
@@ -61,16 +92,14 @@ func (c *Conn) runPipeline(ctx context.Context, batch []*request, withSource boo
 	clock := c.clockOf(batch[0].target)
 	bound := clock.Bound()
 	boundArg := any(bound.String())
-	commands, readBacks := make([]command, len(batch)), make([][]command, len(batch))
+	commands, readBacks := make([]command, len(batch)), make([][]readBack, len(batch))
 	for i, r := range batch {
 		if direct && r.asking {
 			add("asking")
 		}
-		commands[i] = add(r.commandArgs(withSource, boundArg)...)
+		commands[i] = add(r.commandArgs(sources.applies(batch[:i+1]), boundArg)...)
 		if c.Cluster == nil {
-			for _, args := range r.readBacks() {
-				readBacks[i] = append(readBacks[i], add(args...))
-			}
+			readBacks[i] = r.addReadBacks(add)
 		}
 	}
 	var wait, replication, stats command

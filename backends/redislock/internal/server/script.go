@@ -26,7 +26,6 @@ type Script struct {
 	body        func() string
 	untimed     bool // the clock's code does not surround the body
 	cancellable bool
-	merged      *Script // nil unless the script is mergeable
 
 	once        sync.Once
 	source, sha string // see text

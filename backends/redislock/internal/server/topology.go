@@ -94,29 +94,43 @@ func (c *Conn) CheckWait(ctx context.Context) error {
 // FixProxy is the advice for features that a sharding proxy breaks.
 const FixProxy = "connect to one Redis primary, through Sentinel, or to a Redis Cluster with a cluster client"
 
-// readBacks returns, if the request can grant several locks, one command for each that
-// reads its holder. Each lock has the same number of keys, and its record comes first.
-func (r *request) readBacks() (commands [][]any) {
-	if len(r.Owners) < 2 {
-		return nil
+// readBack is a command that reads the holder of a lock, and the owner that it should find.
+type readBack struct {
+	command
+	owner string
+}
+
+// addReadBacks adds, if the request can grant several locks, a command for each.
+func (r *request) addReadBacks(add func(args ...any) command) []readBack {
+	var readBacks []readBack
+	switch {
+	case r.merged != nil && r.merged[0].Plain.acquires():
+		readBacks = make([]readBack, len(r.merged))
+		for i, call := range r.merged {
+			readBacks[i] = readBack{add("hmget", call.Keys[0], "h"), call.Owners[0]}
+		}
+	case len(r.Owners) > 1:
+		// Each lock has the same number of keys, and its record comes first.
+		for i, owner := range r.Owners {
+			readBacks = append(readBacks, readBack{add("hmget", r.Keys[i*len(r.Keys)/len(r.Owners)], "h"), owner})
+		}
 	}
-	for i, owner := range r.Owners {
-		commands = append(commands, []any{"hmget", r.Keys[i*len(r.Keys)/len(r.Owners)], "h", "o" + owner})
-	}
-	return commands
+	return readBacks
 }
 
 // appendReadBacks appends a field to a list reply for each owner: whether it holds its lock.
-func (r *request) appendReadBacks(commands []command) error {
-	for i, cmd := range commands {
-		fields, err := cmd.Slice()
+// The locks are exclusive, so the header of the record ends with the holder.
+func (r *request) appendReadBacks(readBacks []readBack) error {
+	r.reply.fields = slices.Grow(r.reply.fields, len(readBacks))
+	for _, read := range readBacks {
+		fields, err := read.Slice()
 		if _, refused := ErrorText(err); err != nil && !refused {
 			return err
 		}
 		holds := false
-		if len(fields) == 2 {
+		if len(fields) == 1 {
 			header, _ := fields[0].(string)
-			holds = strings.HasSuffix(header, r.Owners[i]) || fields[1] != nil
+			holds = strings.HasSuffix(header, read.owner)
 		}
 		r.reply.fields = append(r.reply.fields, holds)
 	}

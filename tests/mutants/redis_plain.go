@@ -1,0 +1,52 @@
+package main
+
+const (
+	acquirePlainFile = "backends/redislock/lua/acquire_plain.lua"
+	releasePlainFile = "backends/redislock/lua/release_plain.lua"
+)
+
+// redisPlainMutants are bugs in the scripts that serve a batch of Redis locks.
+var redisPlainMutants = []mutant{
+	{
+		name: "redis/plain-grants-twice-in-a-batch",
+		file: "backends/redislock/lua/plain.lua",
+		old:  "seen[KEYS[i]] = true",
+		new:  "",
+		pkg:  "./tests/redislock", test: "^TestPlainScriptsAgree$",
+	},
+	{
+		name: "redis/plain-ignores-readers-and-queue",
+		file: acquirePlainFile,
+		old:  "if parts then return declined end",
+		new:  "",
+		pkg:  "./tests/redislock", test: "^TestPlainScriptsAgree$",
+	},
+	{
+		name: "redis/plain-token-falls-with-clock",
+		file: acquirePlainFile,
+		old:  "highest < now and ",
+		new:  "",
+		pkg:  "./tests/redislock", test: "^TestPlainScriptsAgree$",
+	},
+	{
+		name: "redis/plain-releases-another-token",
+		file: releasePlainFile,
+		old:  " or token ~= args[3 + 2 * i]",
+		new:  "",
+		pkg:  "./tests/redislock", test: "^TestPlainScriptsAgree$",
+	},
+	{
+		name: "redis/plain-runs-cancelled-request",
+		file: acquirePlainFile,
+		old:  "if cancelledSets > 0 and",
+		new:  "if false and",
+		pkg:  "./tests/redislock", test: "^TestPlainLateRequests$",
+	},
+	{
+		name: "redis/plain-grants-in-pause",
+		file: acquirePlainFile,
+		old:  "if paused or ",
+		new:  "if ",
+		pkg:  "./tests/redislock", test: "^TestPlainInReplicatedGroup$",
+	},
+}
