@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"strconv"
-	"sync"
 	"sync/atomic"
 
 	"github.com/redis/go-redis/v9"
@@ -20,20 +19,14 @@ type SelectWatch struct {
 	strayed atomic.Bool
 }
 
-// watching keeps two callers from each adding a hook to one client.
-var watching sync.Mutex
+var selectWatches added[*SelectWatch]
 
-// WatchSelects returns the client's watch, and adds one if it has none. Hooks cannot be
-// removed, so all users of a client share it.
+// WatchSelects returns the client's watch, and adds one if it has none.
 func WatchSelects(client *redis.Client) *SelectWatch {
-	watching.Lock()
-	defer watching.Unlock()
-	hooks, _ := hooksOf(client)
-	for _, hook := range hooks {
-		if w, ok := hook.(*SelectWatch); ok {
-			return w
-		}
-	}
+	return addOnce(&selectWatches, client, func() *SelectWatch { return addSelectWatch(client) })
+}
+
+func addSelectWatch(client *redis.Client) *SelectWatch {
 	w, own := &SelectWatch{}, strconv.Itoa(client.Options().DB)
 	w.selectHook = func(db string) {
 		if db != own {

@@ -1,45 +1,37 @@
 package redisclient
 
 import (
-	"reflect"
-	"time"
-
-	"github.com/redis/go-redis/v9"
+	"runtime"
+	"sync"
+	"weak"
 )
 
-// WithTimeout returns a client that shares the pools of node and has other read and write
-// timeouts. If node belongs to a cluster client, pass that too. It returns nil if it
-// cannot find their hooks.
-//
-// The client's own WithTimeout drops the hooks, and one of them may rename keys.
-func WithTimeout(node *redis.Client, cluster *redis.ClusterClient, timeout time.Duration) *redis.Client {
-	owners := []any{node}
-	if cluster != nil {
-		owners = []any{cluster, node}
-	}
-	clone := node.WithTimeout(timeout)
-	if kept, ok := hooksOf(clone); !ok || len(kept) > 0 {
-		return nil
-	}
-	for _, owner := range owners {
-		hooks, ok := hooksOf(owner)
-		if !ok {
-			return nil
-		}
-		for _, hook := range hooks {
-			clone.AddHook(hook)
-		}
-	}
-	return clone
+// added holds what addOnce has returned, by a weak pointer to the client. A hook cannot be
+// removed, so all users of a client share it.
+type added[T any] struct {
+	mu       sync.Mutex
+	byClient map[any]T
 }
 
-// hooksOf reads a client's hooks, which go-redis keeps in an unexported atomic pointer.
-// It reports false if this version of go-redis keeps them elsewhere.
-func hooksOf(client any) (hooks []redis.Hook, ok bool) {
-	defer func() { _ = recover() }() // reflect panics on a missing field
-	pointer := reflect.ValueOf(client).Elem().FieldByName("hooksMixin").FieldByName("state")
-	state := reflect.NewAt(pointer.Type().Elem(), pointer.UnsafePointer()).MethodByName("Load").Call(nil)[0]
-	slice := state.Elem().FieldByName("slice")
-	hooks, ok = reflect.NewAt(slice.Type(), slice.Addr().UnsafePointer()).Elem().Interface().([]redis.Hook)
-	return hooks, ok
+// addOnce calls add only the first time for a client, and returns the result of that call.
+// The result must not refer to the client, which could then never be collected.
+func addOnce[C, T any](a *added[T], client *C, add func() T) T {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	key := any(weak.Make(client))
+	if result, ok := a.byClient[key]; ok {
+		return result
+	}
+	if a.byClient == nil {
+		a.byClient = make(map[any]T)
+	}
+	a.byClient[key] = add()
+	runtime.AddCleanup(client, a.forget, key)
+	return a.byClient[key]
+}
+
+func (a *added[T]) forget(key any) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	delete(a.byClient, key)
 }

@@ -4,10 +4,10 @@ package main
 var slowStoreMutants = []mutant{
 	{
 		name: "slowstore/redis-renewal-skips-hooks",
-		file: "internal/redisclient/hooks.go",
-		old:  "clone.AddHook(hook)",
-		new:  "_ = hook",
-		pkg:  "./internal/redisclient", test: "^TestWithTimeoutKeepsHooks$",
+		file: "internal/redisclient/patience.go",
+		old:  "last := !r.inPipelineChain.Swap(true)",
+		new:  "last := true",
+		pkg:  "./internal/redisclient", test: "^TestPatience$",
 	},
 	{
 		name: "slowstore/redis-renewal-keeps-read-timeout",

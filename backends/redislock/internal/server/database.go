@@ -58,8 +58,8 @@ func (db *database) pin(ctx context.Context, pipe redis.Pipeliner) (verify func(
 	if !db.watch.Strayed() {
 		return db.checkNotStrayed
 	}
-	selected := command{redis.NewCmd(ctx, "select", *home)}
-	_ = pipe.Process(ctx, selected) // only queues the command
+	selected := redis.NewCmd(ctx, "select", *home)
+	_ = pipe.Process(ctx, redisclient.Once(selected, nil)) // only queues the command
 	return func() error {
 		// If SELECT is forbidden, the application's has failed too.
 		if text, refused := ErrorText(selected.Err()); refused && !isForbidden(selected.Err()) {

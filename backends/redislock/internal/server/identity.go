@@ -13,6 +13,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/go-dlm/dlm/backends/redislock/internal/group"
+	"github.com/go-dlm/dlm/internal/redisclient"
 )
 
 // Identify implements [group.Server]. Each of its commands but INFO may be denied.
@@ -54,9 +55,11 @@ type description struct {
 // describe uses one pipeline, because another connection may lead to another server.
 func (c *Conn) describe(ctx context.Context, node *redis.Client) (description, error) {
 	defer c.watchStall()()
-	pipe, _ := c.pipelineFor(ctx, []*request{{Call: &Call{Renewal: true}, target: target{node: node}}}, c.Cluster != nil)
+	pipe, patience, _ := c.pipelineFor(ctx, []*request{{Call: &Call{Renewal: true}, target: target{node: node}}}, c.Cluster != nil)
 	return await(ctx, func() (description, error) {
-		info, clients := pipe.Do(ctx, "info"), pipe.Do(ctx, "client", "list", "type", "slave")
+		info := redis.NewCmd(ctx, "info")
+		_ = pipe.Process(ctx, redisclient.Once(info, patience)) // only queues the command
+		clients := pipe.Do(ctx, "client", "list", "type", "slave")
 		config, nodes := pipe.Do(ctx, "config", "get", "replica-announce-*"), pipe.Do(ctx, "cluster", "nodes")
 		err := execute(ctx, pipe)
 		if _, refused := ErrorText(err); err != nil && (!refused || info.Val() == nil) {

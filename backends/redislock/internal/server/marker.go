@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/redis/go-redis/v9"
+
 	"github.com/go-dlm/dlm/backends/redislock/internal/group"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
@@ -104,7 +106,7 @@ func (g *Group) Swap(ctx context.Context, term group.Term, m group.Marker, wait 
 }
 
 // termAfter returns the term in the replies of INFO replication and INFO stats.
-func termAfter(replication, stats command) string {
+func termAfter(replication, stats *redis.Cmd) string {
 	first, _ := replication.Text() // without it, the term matches none
 	second, _ := stats.Text()
 	return group.ParsePrimary(ParseInfo(first + second)).Term.String()

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+
+	"github.com/go-dlm/dlm/internal/redisclient"
 )
 
 // sourceRule says which commands of a pipeline carry their script's source instead of its SHA-1.
@@ -82,17 +84,17 @@ func batchContext(batch []*request) (context.Context, context.CancelFunc) {
 func (c *Conn) runPipeline(ctx context.Context, batch []*request, sources sourceRule) {
 	replicas := c.replicasFor(batch)
 	ack := replicas > 0
-	pipe, direct := c.pipelineFor(ctx, batch, ack)
+	pipe, patience, direct := c.pipelineFor(ctx, batch, ack)
 	verifyDatabase := c.database.pin(ctx, pipe)
-	add := func(args ...any) command {
-		cmd := command{redis.NewCmd(ctx, args...)}
-		_ = pipe.Process(ctx, cmd) // only queues the command
+	add := func(args ...any) *redis.Cmd {
+		cmd := redis.NewCmd(ctx, args...)
+		_ = pipe.Process(ctx, redisclient.Once(cmd, patience)) // only queues the command
 		return cmd
 	}
 	clock := c.clockOf(batch[0].target)
 	bound := clock.Bound()
 	boundArg := any(bound.String())
-	commands, readBacks := make([]command, len(batch)), make([][]readBack, len(batch))
+	commands, readBacks := make([]*redis.Cmd, len(batch)), make([][]readBack, len(batch))
 	for i, r := range batch {
 		if direct && r.asking {
 			add("asking")
@@ -102,7 +104,7 @@ func (c *Conn) runPipeline(ctx context.Context, batch []*request, sources source
 			readBacks[i] = r.addReadBacks(add)
 		}
 	}
-	var wait, replication, stats command
+	var wait, replication, stats *redis.Cmd
 	if ack {
 		wait = add("wait", replicas, c.ReplicaTimeout.Milliseconds())
 	}
@@ -141,18 +143,17 @@ func (c *Conn) runPipeline(ctx context.Context, batch []*request, sources source
 	}
 }
 
-// pipelineFor returns an empty pipeline for a batch. A direct one bypasses the cluster client.
-func (c *Conn) pipelineFor(ctx context.Context, batch []*request, ack bool) (_ redis.Pipeliner, direct bool) {
-	node := batch[0].node
-	if ack && node != nil || !slices.ContainsFunc(batch, func(r *request) bool { return r.unknownNode }) {
-		if patient := c.patientClient(ctx, node, batch[0].Renewal); patient != nil {
-			return patient.Pipeline(), true
-		}
+// pipelineFor returns an empty pipeline for a batch, and the patience that its commands need.
+// A direct one bypasses the cluster client.
+func (c *Conn) pipelineFor(ctx context.Context, batch []*request, ack bool) (_ redis.Pipeliner, _ *redisclient.Patience, direct bool) {
+	node, renewal := batch[0].node, batch[0].Renewal
+	switch {
+	case ack && node != nil: // WAIT covers only the writes of its own connection
+		return node.Pipeline(), c.patience(ctx, node, nil, renewal), true
+	case slices.ContainsFunc(batch, func(r *request) bool { return r.unknownNode || r.asking }):
+		return c.client.Pipeline(), nil, false // the cluster client follows the redirect
 	}
-	if ack && node != nil {
-		return node.Pipeline(), true // WAIT covers only the writes of its own connection
-	}
-	return c.client.Pipeline(), false
+	return c.client.Pipeline(), c.patience(ctx, cmp.Or(node, c.Single), c.Cluster, renewal), false
 }
 
 // replicasFor returns how many replicas must acknowledge the batch.
@@ -189,7 +190,7 @@ func (r *request) commandArgs(withSource bool, bound any) []any {
 
 // acknowledged returns how many replicas a WAIT command has confirmed, and why that is not
 // enough for a request, or nil. The term is the primary's after WAIT.
-func (c *Conn) acknowledged(r *request, wait command, term string) (int, *Error) {
+func (c *Conn) acknowledged(r *request, wait *redis.Cmd, term string) (int, *Error) {
 	acked, err := wait.Int()
 	switch replicas := c.replicasFor([]*request{r}); {
 	case isForbidden(err):

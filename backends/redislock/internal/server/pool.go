@@ -10,6 +10,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/go-dlm/dlm/internal/backend/hedge"
+	"github.com/go-dlm/dlm/internal/redisclient"
 )
 
 // A pooled connection can become useless without being closed: a firewall drops its
@@ -170,7 +171,7 @@ func pingOnce(client *redis.Client, pipelined bool) {
 	defer Package.Recover(new(error))
 	ctx, cancel := context.WithTimeout(context.Background(), max(client.Options().ReadTimeout, idlePingTimeout))
 	defer cancel()
-	ping := command{redis.NewCmd(ctx, "ping")}
+	ping := redisclient.Once(redis.NewCmd(ctx, "ping"), nil)
 	if pipelined {
 		_, _ = client.Pipelined(ctx, func(pipe redis.Pipeliner) error { return pipe.Process(ctx, ping) })
 	} else {

@@ -17,16 +17,13 @@ import (
 // maxReadTimeout bounds how long a dead connection keeps its place in the pool.
 const maxReadTimeout = time.Minute
 
-// patientClient returns a client for a node that waits until the deadline of ctx. It
-// returns nil if the application's client must be used. The node is nil outside a cluster.
-func (c *Conn) patientClient(ctx context.Context, node *redis.Client, renewal bool) *redis.Client {
+// patience lets a request to a node wait until the deadline of ctx. It returns nil if the
+// client's own timeouts apply. The cluster is set if the request is sent through its client.
+func (c *Conn) patience(ctx context.Context, node *redis.Client, cluster *redis.ClusterClient, renewal bool) *redisclient.Patience {
 	deadline, ok := ctx.Deadline()
-	// A wrapper must not be bypassed, and the main pool may have no second connection for a retry.
-	if !ok || !renewal && !c.slow.Load() || c.wrapped || c.UsesMainPool() {
+	// The main pool may have no second connection for a retry.
+	if !ok || node == nil || !renewal && !c.slow.Load() || c.UsesMainPool() {
 		return nil
-	}
-	if node == nil {
-		node = c.Single
 	}
 	own, timeout := node.Options().ReadTimeout, time.Until(deadline)
 	if !renewal {
@@ -37,7 +34,7 @@ func (c *Conn) patientClient(ctx context.Context, node *redis.Client, renewal bo
 	if own <= 0 || own >= timeout {
 		return nil
 	}
-	return redisclient.WithTimeout(node, c.Cluster, timeout)
+	return redisclient.NewPatience(node, cluster, timeout)
 }
 
 // expectSlowLogin lets the next request wait if the client has no connection yet. A short-lived

@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/redis/go-redis/v9"
+
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/redisclient"
 )
@@ -96,12 +98,12 @@ const FixProxy = "connect to one Redis primary, through Sentinel, or to a Redis 
 
 // readBack is a command that reads the holder of a lock, and the owner that it should find.
 type readBack struct {
-	command
+	*redis.Cmd
 	owner string
 }
 
 // addReadBacks adds, if the request can grant several locks, a command for each.
-func (r *request) addReadBacks(add func(args ...any) command) []readBack {
+func (r *request) addReadBacks(add func(args ...any) *redis.Cmd) []readBack {
 	var readBacks []readBack
 	switch {
 	case r.merged != nil && r.merged[0].Plain.acquires():
