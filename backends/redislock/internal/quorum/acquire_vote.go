@@ -107,11 +107,12 @@ func (v *vote) collectBallots(ctx context.Context) {
 }
 
 // followUp calls f for each node that the vote may have changed, once its request there
-// has ended. If the outcome is unknown, the ballot has the status unknown.
-func (v *vote) followUp(ctx context.Context, f func(context.Context, *node, ballot) bool) *round[bool] {
+// has ended. If the outcome is unknown, the ballot has the status unknown. It leaves out the
+// nodes in skip.
+func (v *vote) followUp(ctx context.Context, skip []int, f func(context.Context, *node, ballot) bool) *round[bool] {
 	// Nodes that need no request respond at once, so the vote shows how long the others take.
 	s := v.timing
-	s.cleanup, s.grace = true, s.grace+2*v.took
+	s.cleanup, s.grace, s.skip = true, s.grace+2*v.took, skip
 	return broadcast(ctx, v.b, s, func(ctx context.Context, n *node) (bool, error) {
 		r := v.results[n.index]
 		if r.err != nil {
@@ -125,7 +126,12 @@ func (v *vote) followUp(ctx context.Context, f func(context.Context, *node, ball
 // includes a node that issues a larger one.
 func (v *vote) commit(ctx context.Context, token int64) bool {
 	hasToken := func(b ballot) bool { return b.granted() && b.token == token }
-	r := v.followUp(ctx, func(ctx context.Context, n *node, b ballot) bool {
+	v.collectFinished()
+	agreed := slices.DeleteFunc(slices.Clone(v.responded), func(i int) bool { return !hasToken(v.results[i].value) })
+	if len(agreed) == len(v.results) {
+		return true
+	}
+	r := v.followUp(ctx, agreed, func(ctx context.Context, n *node, b ballot) bool {
 		switch {
 		case hasToken(b):
 			return true
@@ -136,7 +142,7 @@ func (v *vote) commit(ctx context.Context, token int64) bool {
 		}
 		return false
 	})
-	stored := func() bool { return max(v.count(hasToken), r.count(func(ok bool) bool { return ok })) >= v.majority }
+	stored := func() bool { return len(agreed)+r.count(func(ok bool) bool { return ok }) >= v.majority }
 	// Nodes that need no request make a majority at once, so the grace period begins later.
 	r.waitWithoutGrace(ctx, func() bool { return stored() || v.followedUp(r) })
 	r.wait(ctx, stored)
@@ -151,7 +157,7 @@ func (v *vote) rollBack(ctx context.Context) {
 		v.wait(ctx, v.positionDecided)
 	}
 	common, agreed := cmp.Or(v.commonTicket(), v.proposal), v.hasMajority()
-	r := v.followUp(ctx, func(ctx context.Context, n *node, b ballot) bool {
+	r := v.followUp(ctx, nil, func(ctx context.Context, n *node, b ballot) bool {
 		ticket := common
 		switch {
 		case !v.req.Enqueue, b.status == unknown:
@@ -173,7 +179,7 @@ func (v *vote) followedUp(r *round[bool]) bool {
 // rollBackRepeat ends an undecided vote of an owner that may still hold the lock. It
 // removes only what this vote is known to have created.
 func (v *vote) rollBackRepeat(ctx context.Context) {
-	v.followUp(ctx, func(ctx context.Context, n *node, b ballot) bool {
+	v.followUp(ctx, nil, func(ctx context.Context, n *node, b ballot) bool {
 		created := b.status == grantedNow || b.status == refused && b.ticket != 0
 		return created && v.rollBackOn(ctx, n, b, removeTicket)
 	})

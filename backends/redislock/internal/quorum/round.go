@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -25,6 +26,8 @@ type schedule struct {
 	// cleanup doubles the time for the requests, so that they are still sent after
 	// waiting for a vote that timed out.
 	cleanup bool
+	// skip lists the nodes that need no request. Their results are the zero value, at once.
+	skip []int
 	// atEnd, if set, gets each node's error when all requests have ended.
 	atEnd func(errs []error)
 }
@@ -74,6 +77,10 @@ func broadcast[T any](caller context.Context, b *Backend, s schedule, request fu
 		}
 	}
 	for i, n := range b.nodes {
+		if slices.Contains(s.skip, i) {
+			finish(n)
+			continue
+		}
 		run := func() {
 			r.results[i].value, r.results[i].err = request(ctx, n)
 			finish(n)
@@ -130,6 +137,9 @@ func (r *round[T]) beginGrace() {
 
 // waitWithoutGrace is wait, but does not begin the grace period.
 func (r *round[T]) waitWithoutGrace(ctx context.Context, decided func() bool) {
+	if r.pending == 0 || decided() {
+		return // without the cost of a timer
+	}
 	timeout := time.NewTimer(time.Until(r.deadline))
 	defer timeout.Stop()
 	for r.pending > 0 && !decided() {
@@ -140,10 +150,15 @@ func (r *round[T]) waitWithoutGrace(ctx context.Context, decided func() bool) {
 		case <-timeout.C:
 		case <-ctx.Done():
 		}
-		for len(r.finished) > 0 {
-			r.collect(<-r.finished)
-		}
+		r.collectFinished()
 		return
+	}
+}
+
+// collectFinished collects the results that have arrived.
+func (r *round[T]) collectFinished() {
+	for len(r.finished) > 0 {
+		r.collect(<-r.finished)
 	}
 }
 

@@ -17,16 +17,17 @@ if wait > 0 then return {0, now, 0, '', wait, 0, 0, 0, runID} end
 local ticket = lock.queued and tonumber(call('ZSCORE', queue, owner)) or 0
 local queued = ticket > 0 and 1 or 0
 if repeated or (firstWaiter() or owner) == owner and not lock.owner then
+  local mark, field = readMark(lock)
   if not repeated then
     removeTicket(owner)
-    lock.last = math.max(lock.last, (readMark(lock)))
+    lock.last = math.max(lock.last, mark)
     setToken(lock, proposal > lock.last and proposal or math.max(lock.last + 1, now))
     lock.owner, lock.since, lock.channel, lock.vote = owner, now, channel, vote
   end
   lock.vote = math.max(lock.vote, vote)
   renew(lock, ttl)
   save(lock, not repeated)
-  retain(lock, retention)
+  retain(lock, retention, mark, field)
   return {repeated and 2 or 1, now, lock.token, '', 0, 1, ticket, queued, runID}
 end
 

@@ -52,17 +52,23 @@ local function readMark(lock)
   return tonumber(call('HGET', marks, field)) or 0, field
 end
 
-local function raiseMark(lock)
-  local mark, field = readMark(lock)
+-- A caller that has just used readMark passes its results.
+local function raiseMark(lock, mark, field)
+  if not mark then mark, field = readMark(lock) end
   if lock.last > mark then call('HSET', marks, field, decimal(lock.last)) end
 end
 
 -- Keeps the record for retention after its grant has expired and the clock has passed
 -- its last token. Older clients do not read the marks, and depend on the latter.
-local function retain(lock, retention)
+local function keep(lock, retention)
   local needed = math.max(now, lock.last, lock.owner and lock.expires or 0)
   call('PEXPIRE', lock.key, decimal(retention + math.ceil((needed - now) / 1000)))
-  raiseMark(lock)
+end
+
+-- Keeps the record, and its last token for after that.
+local function retain(lock, retention, mark, field)
+  keep(lock, retention)
+  raiseMark(lock, mark, field)
 end
 
 local function renew(lock, ttl)
