@@ -33,6 +33,10 @@ type job struct {
 	name string   // of the lock that is held, for messages; unlike request.name it names the item
 	item string   // of --any
 	tick *tickRun // of --takeover
+	vars []string // for the command's environment, besides those of every lock
+	// shardCtx is set under --shards, and ends when the shard moves or is lost. Such a job is
+	// one of several, so it leaves the terminal and dlm's signals alone.
+	shardCtx context.Context
 
 	plan *stop.Planner
 	proc child
@@ -40,13 +44,14 @@ type job struct {
 	// witness is set if the command is in dlm's process group.
 	witness *supervise.Witness
 
-	status      syscall.WaitStatus // of the command
-	exited      bool               // status is known
-	interrupted bool               // dlm received a signal to exit
-	diedOfCtrlC bool               // the command died of Ctrl-C at the terminal
-	sawCtrlC    bool               // the witness has reported a SIGINT
-	warnedGrace bool               // dlm has said that --grace does not fit
-	lateLoss    *dlm.LostError     // a loss that only the release revealed
+	status         syscall.WaitStatus // of the command
+	exited         bool               // status is known
+	supervisorDied bool
+	interrupted    bool           // dlm received a signal to exit
+	diedOfCtrlC    bool           // the command died of Ctrl-C at the terminal
+	sawCtrlC       bool           // the witness has reported a SIGINT
+	warnedGrace    bool           // dlm has said that --grace does not fit
+	lateLoss       *dlm.LostError // a loss that only the release revealed
 
 	mu       sync.Mutex // guards the rest
 	heldKey  string     // the key whose events concern the command; set after name
@@ -91,6 +96,7 @@ func (j *job) run(ctx context.Context) error {
 	}
 	if j.item != "" {
 		j.follow(j.lock.Key, "the lock on "+quote(j.lock.Key))
+		j.vars = []string{"DLM_ITEM=" + j.item}
 	}
 	if j.tick != nil && sharing.TookOver(j.lock.Value) {
 		j.notice("taking over the job on %s, which another host did not finish", quote(j.key))
@@ -158,6 +164,17 @@ func (j *job) supervise(ctx context.Context) error {
 		return j.notStarted(err)
 	}
 	defer j.closeTerminal()
+	if err := j.launch(ctx); err != nil {
+		return j.notStarted(err)
+	}
+	j.preventEndlessSuspension()
+	j.loop(ctx)
+	j.restoreTerminal()
+	return j.finish(ctx)
+}
+
+// launch finds the command, and starts it once the lock has enough time left.
+func (j *job) launch(ctx context.Context) error {
 	path, err := supervise.LookPath(j.args[0])
 	if err == nil {
 		err = j.renewBeforeStart(ctx)
@@ -169,13 +186,7 @@ func (j *job) supervise(ctx context.Context) error {
 		// Like execvp(3), give a script without #! to the shell.
 		err = j.start("/bin/sh", append([]string{"sh", "--", path}, j.args[1:]...))
 	}
-	if err != nil {
-		return j.notStarted(err)
-	}
-	j.preventEndlessSuspension()
-	j.loop(ctx)
-	j.restoreTerminal()
-	return j.finish(ctx)
+	return err
 }
 
 // start starts the command.
@@ -183,10 +194,7 @@ func (j *job) start(path string, args []string) error {
 	sys := j.app.sys()
 	now, deadline := j.deadline()
 	j.plan = stop.NewPlanner(j.policy(), j.opts.maxHold, now, deadline)
-	sys.Notify(j.signals, syscall.SIGWINCH)
-	if !j.sharesGroup() {
-		sys.Notify(j.signals, syscall.SIGTSTP, syscall.SIGCONT)
-	}
+	j.catchTerminalSignals()
 	foreground := j.mayHandOverTerminal()
 	proc, err := sys.Start(supervise.Spec{
 		Path:         path,
@@ -210,11 +218,27 @@ func (j *job) start(path string, args []string) error {
 func (j *job) notStarted(err error) error {
 	lost := j.lock.Err()
 	j.release()
-	name := quote(j.args[0])
-	start, isStart := errors.AsType[*supervise.StartError](err)
+	_, isStart := errors.AsType[*supervise.StartError](err)
 	switch {
 	case errors.As(err, new(*exitError)):
 		return beforeStart(err)
+	case isStart, errors.Is(err, fs.ErrNotExist), errors.Is(err, fs.ErrPermission):
+		// The command is at fault, whatever has become of the lock.
+	case lost != nil:
+		return exitWith(exitLost, "%s; the command was not started", plainError(lost))
+	case errors.Is(err, supervise.ErrTooLate) && j.plan.Terminating(j.app.sys().Now()) == stop.MaxHold:
+		return exitWith(exitMaxHold, "--max-hold passed before the command could start")
+	case errors.Is(err, supervise.ErrTooLate):
+		return exitWith(exitLost, "%s was not renewed in time; the command was not started", j.name)
+	}
+	return cannotExecute(j.args[0], err)
+}
+
+// cannotExecute says why a command was not found or not started.
+func cannotExecute(command string, err error) error {
+	name := quote(command)
+	start, isStart := errors.AsType[*supervise.StartError](err)
+	switch {
 	case isStart && start.Err == syscall.ENOENT && fileExists(start.Path):
 		return exitWith(exitCannotRun, "%s: its interpreter was not found", name)
 	case errors.Is(err, fs.ErrNotExist):
@@ -223,12 +247,6 @@ func (j *job) notStarted(err error) error {
 		return exitWith(exitCannotRun, "%s: cannot be executed: not a program for this system, or a script", name)
 	case isStart, errors.Is(err, fs.ErrPermission):
 		return exitWith(exitCannotRun, "%s: cannot be executed: %w", name, err)
-	case lost != nil:
-		return exitWith(exitLost, "%s; the command was not started", plainError(lost))
-	case errors.Is(err, supervise.ErrTooLate) && j.plan.Terminating(j.app.sys().Now()) == stop.MaxHold:
-		return exitWith(exitMaxHold, "--max-hold passed before the command could start")
-	case errors.Is(err, supervise.ErrTooLate):
-		return exitWith(exitLost, "%s was not renewed in time; the command was not started", j.name)
 	}
 	return exitWith(exitInternal, "%w", err)
 }
@@ -254,9 +272,7 @@ func (j *job) environ() []string {
 		envHeld + "=" + strings.Join(held, " "),
 		envParentStore + "=" + j.store.String(),
 	}
-	if j.item != "" {
-		vars = append(vars, "DLM_ITEM="+j.item)
-	}
+	vars = append(vars, j.vars...)
 	if j.app.journalURL != "" {
 		vars = append(vars, envJournal+"="+j.app.journalURL)
 	}
@@ -272,6 +288,10 @@ func (j *job) environ() []string {
 // process is left.
 func (j *job) loop(ctx context.Context) {
 	lost, cancelled := j.lock.Done(), ctx.Done()
+	var shardEnded <-chan struct{}
+	if j.shardCtx != nil {
+		shardEnded = j.shardCtx.Done()
+	}
 	early := j.planRenewal()
 	for {
 		select {
@@ -291,6 +311,9 @@ func (j *job) loop(ctx context.Context) {
 		case <-lost:
 			lost = nil
 			j.lose(j.lock.Err())
+		case <-shardEnded:
+			shardEnded = nil
+			j.giveUpShard(context.Cause(j.shardCtx))
 		case <-cancelled:
 			cancelled = nil
 			j.proc.Signal(syscall.SIGTERM)
@@ -318,6 +341,7 @@ func (j *job) handle(e supervise.Event) {
 	case supervise.Stuck:
 		j.say("process %d cannot be killed: %v; waiting for it to end", e.Pid, e.Err)
 	case supervise.ShimDied:
+		j.supervisorDied = true
 		if j.exited {
 			break
 		}
@@ -355,6 +379,18 @@ func (j *job) lose(err error) {
 	j.say("lost %s (token %d): %s; stopping the command", j.name, j.lock.Token, cmp.Or(lossCauses[reason], err.Error()))
 }
 
+// giveUpShard stops the command because its shard moves, or the membership has ended.
+func (j *job) giveUpShard(cause error) {
+	switch {
+	case j.lock.Err() != nil: // loop handles the loss of the shard's own lock
+	case errors.Is(cause, dlm.ErrLost):
+		j.lose(cause)
+	default:
+		j.notice("giving up %s; stopping its command", j.name)
+		j.proc.Reschedule(j.plan.Moved(j.app.sys().Now()))
+	}
+}
+
 var lossCauses = map[dlm.LostReason]string{
 	dlm.ReasonExpired: "it was not renewed in time",
 	dlm.ReasonGone:    "it was removed from the store",
@@ -385,12 +421,18 @@ func (j *job) finish(ctx context.Context) error {
 		return &exitError{code: exitMaxHold}
 	case cause == stop.SupervisorKilled, !j.exited:
 		return &exitError{code: exitInternal} // said before
-	case j.status.Signaled():
-		return &exitError{code: exitSignal + int(j.status.Signal())}
-	case j.status.ExitStatus() != 0:
-		return &exitError{code: j.status.ExitStatus()}
+	case j.exitCode() != 0:
+		return &exitError{code: j.exitCode()}
 	}
 	return nil
+}
+
+// exitCode returns the command's status as a shell reports it.
+func (j *job) exitCode() int {
+	if j.status.Signaled() {
+		return exitSignal + int(j.status.Signal())
+	}
+	return j.status.ExitStatus()
 }
 
 // endLock gives the lock up after the command has run.

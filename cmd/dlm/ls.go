@@ -18,7 +18,10 @@ func (a *app) lsCommand() *cobra.Command {
 		Aliases: []string{"list"},
 		Short:   "List locks",
 		Long: `List the keys that start with PREFIX and have a holder or a waiter, one line per
-holder. HOLDER is [LABEL@]HOST:PID/ID. WAITING is the number of waiters.`,
+holder. HOLDER is [LABEL@]HOST:PID/ID. WAITING is the number of waiters.
+
+Further tables show the items of each pool, and the shards of each group by
+member, if there are any.`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			prefix := ""
@@ -36,29 +39,38 @@ holder. HOLDER is [LABEL@]HOST:PID/ID. WAITING is the number of waiters.`,
 }
 
 func (a *app) list(ctx context.Context, m *dlm.Manager, prefix string, asJSON bool) error {
-	all := []lockJSON{}
-	t := newTable(a.Out, lockColumns...)
-	for after := ""; ; {
-		page, err := m.ListLocks(ctx, prefix, after, pageSize)
-		if err != nil {
-			return err
-		}
-		for i := range page {
-			after = page[i].Key
-			if asJSON {
-				all = append(all, lockToJSON(&page[i]))
-			} else {
-				t.lock(&page[i])
-			}
-		}
-		if len(page) < pageSize {
-			break
-		}
+	list, err := listAll(ctx, m, prefix)
+	if err != nil {
+		return err
 	}
+	work := findSharedWork(list, prefix)
 	if asJSON {
+		all, places := make([]lockJSON, len(list)), work.places()
+		for i := range list {
+			all[i] = lockToJSON(&list[i])
+			all[i].placeJSON = places[list[i].Key]
+		}
 		return output(writeJSON(a.Out, all))
 	}
-	return output(t.flush())
+	t := newTable(a.Out, lockColumns...)
+	for i := range list {
+		t.lock(&list[i])
+	}
+	if err := t.flush(); err != nil {
+		return output(err)
+	}
+	return output(work.write(a.Out))
+}
+
+// listAll reads all pages of a listing.
+func listAll(ctx context.Context, m *dlm.Manager, prefix string) (list []dlm.LockInfo, err error) {
+	for after := ""; ; after = list[len(list)-1].Key {
+		page, err := m.ListLocks(ctx, prefix, after, pageSize)
+		list = append(list, page...)
+		if err != nil || len(page) < pageSize {
+			return list, err
+		}
+	}
 }
 
 // output is the error of writing what was asked for.

@@ -98,11 +98,12 @@ func (t *table) flush() error { return t.w.Flush() }
 // point; durations are whole milliseconds.
 type (
 	lockJSON struct {
-		Time    string       `json:"time,omitempty"`
-		Key     string       `json:"key"`
-		Limit   int          `json:"limit"`
-		Holders []holderJSON `json:"holders"`
-		Waiters []waiterJSON `json:"waiters"`
+		Time      string       `json:"time,omitempty"`
+		Key       string       `json:"key"`
+		Limit     int          `json:"limit"`
+		Holders   []holderJSON `json:"holders"`
+		Waiters   []waiterJSON `json:"waiters"`
+		placeJSON              // only in dlm ls
 	}
 	holderJSON struct {
 		Owner     string `json:"owner"`

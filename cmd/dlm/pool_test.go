@@ -94,11 +94,13 @@ func TestSharingFlagsAreRefused(t *testing.T) {
 		"--retry-failed":           "needs --takeover",
 		"--any=":                   "empty item",
 		"--any a,,b":               "empty item",
+		"--shards 0":               "must be between 1 and 16384",
 		"--any a,b,a":              `item "a" twice`,
 	}
 	for flag, others := range map[string]string{
 		"--takeover 1h": "--any=a -s --slots=2 --resize --min-hold=1 -w=1 -n",
 		"--any a":       "-s --slots=2 --resize --min-hold=1",
+		"--shards 2":    "--takeover=1h --any=a -s --slots=2 --resize --min-hold=1 --max-hold=1 -w=1 -n -E=0 -o",
 	} {
 		for other := range strings.FieldsSeq(others) {
 			cases[flag+" "+other] = "cannot be combined"

@@ -56,7 +56,7 @@ func TestRunDetectsWaitingForItself(t *testing.T) {
 
 func TestMessagesNameTheReasonOfARefusal(t *testing.T) {
 	const reason = "2 of 3 nodes are in quarantine"
-	r := &request{messenger: &messenger{app: &app{connectTimeout: time.Second}}, opts: &lockOptions{conflictCode: exitNotAcquired}, key: "k", name: "k"}
+	r := &request{messenger: &messenger{app: &app{connectTimeout: time.Second}}, opts: &lockOptions{conflictCode: exitNotAcquired}, key: "k", name: "k", trace: new(acquireTrace)}
 	if err := r.failure(t.Context(), &dlm.LockConflictError{Key: "k", Reason: reason}); !strings.Contains(err.Error(), "k is not available: "+reason) {
 		t.Errorf("got %v", err)
 	}

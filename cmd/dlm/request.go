@@ -35,7 +35,7 @@ type request struct {
 	began     time.Time
 	signals   chan os.Signal
 	queued    chan struct{} // receives when the store has queued the request
-	trace     acquireTrace
+	trace     *acquireTrace
 
 	// Set by take.
 	manager *dlm.Manager
@@ -59,7 +59,7 @@ func (a *app) newRequest(opts *lockOptions, key string) (*request, error) {
 	}
 	r.obtain = func(ctx context.Context) (*dlm.Lock, error) { return r.manager.Acquire(ctx, key, opts.ttl, &opts.acq) }
 	r.recording = a.record(store, r.say)
-	r.trace.busy = make(chan error, 1)
+	r.trace = &acquireTrace{busy: make(chan error, 1)}
 	r.trace.refused = func(err error) {
 		r.notice("warning: the store refuses this client's credentials or request; still waiting for %s: %s", r.name, plainError(err))
 	}
@@ -186,7 +186,7 @@ func (r *request) take(ctx context.Context) (err error) {
 	if err != nil {
 		return unavailable(ctx, r.store, err)
 	}
-	r.manager, err = dlm.NewManager(&r.trace, &dlm.LockConfig{
+	r.manager, err = dlm.NewManager(r.trace, &dlm.LockConfig{
 		Observer:   dlm.Observers(r, r.observer, r.recording.observer()),
 		MaxRetries: retriesFor(r.tolerableOutage()),
 		Label:      r.opts.acq.Label,

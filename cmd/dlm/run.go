@@ -46,7 +46,8 @@ func (a *app) runCommand() *cobra.Command {
   dlm run -n backup -c 'pg_dump app | gzip > app.sql.gz'
   dlm run -q -E 0 --min-hold 5m --max-hold 1h nightly ./report.sh
   dlm run -q -E 0 --takeover 1h backup ./backup.sh
-  dlm run --any 0,1,2,3 gpus -c 'CUDA_VISIBLE_DEVICES=$DLM_ITEM ./train'`,
+  dlm run --any 0,1,2,3 gpus -c 'CUDA_VISIBLE_DEVICES=$DLM_ITEM ./train'
+  dlm run --shards 16 orders -c './consume --partition $DLM_SHARD'`,
 		DisableFlagsInUseLine: true,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			key, argv, err := opts.splitArgs(a, args)
@@ -59,6 +60,9 @@ func (a *app) runCommand() *cobra.Command {
 			req, err := a.newRequest(&opts.lockOptions, key)
 			if err != nil {
 				return err
+			}
+			if opts.shards > 0 {
+				return newMember(req, &opts, argv).run(cmd.Context())
 			}
 			return newJob(req, &opts, argv).run(cmd.Context())
 		},

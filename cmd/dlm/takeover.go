@@ -102,7 +102,7 @@ func (j *job) finishedTick() bool {
 		return !j.opts.retryFailed
 	case cause != stop.NotStopped, !j.exited:
 		return false
-	case j.status.Exited() && j.status.ExitStatus() == 0:
+	case j.exitCode() == 0:
 		return true
 	case j.interrupted, j.status.Signaled() && slices.Contains(killSignals, j.status.Signal()):
 		return false

@@ -40,6 +40,17 @@ func (j *job) closeTerminal() {
 	}
 }
 
+// catchTerminalSignals makes dlm forward the signals of job control and of a resize.
+func (j *job) catchTerminalSignals() {
+	if j.shardCtx != nil {
+		return
+	}
+	j.app.sys().Notify(j.signals, syscall.SIGWINCH)
+	if !j.sharesGroup() {
+		j.app.sys().Notify(j.signals, syscall.SIGTSTP, syscall.SIGCONT)
+	}
+}
+
 // sharesGroup reports whether the command is started in dlm's process group.
 func (j *job) sharesGroup() bool { return j.witness != nil }
 

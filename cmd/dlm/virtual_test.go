@@ -232,9 +232,15 @@ func (b *virtualBackend) Extend(ctx context.Context, batch []driver.Renewal) {
 	b.host.lastRenewal = b.host.elapsed()
 	b.host.renewals++
 	b.host.mu.Unlock()
-	if batch[0].Err = b.host.applyFault(ctx); batch[0].Err == nil { // dlm run has one lock
-		b.Backend.Extend(ctx, batch)
-		b.shorten(&batch[0].Lease)
+	if err := b.host.applyFault(ctx); err != nil {
+		for i := range batch {
+			batch[i].Err = err
+		}
+		return
+	}
+	b.Backend.Extend(ctx, batch)
+	for i := range batch {
+		b.shorten(&batch[i].Lease)
 	}
 }
 

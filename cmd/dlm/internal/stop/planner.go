@@ -20,6 +20,7 @@ const (
 	MaxHold                // the command ran for --max-hold
 	Lost                   // the lock expired or was revoked
 	SupervisorKilled       // the supervisor died before any signal was due
+	Moved                  // the lock is wanted elsewhere, and is held until the command has ended
 )
 
 // Planner keeps the schedule of one command up to date. Once the stop has a cause,
@@ -36,9 +37,7 @@ type Planner struct {
 func NewPlanner(policy Policy, maxHold time.Duration, now, deadline Instant) *Planner {
 	p := &Planner{policy: policy, maxHold: unlimited}
 	if maxHold > 0 {
-		term := now.Add(maxHold)
-		kill := term.Add(policy.Notice())
-		p.maxHold = Schedule{Term: term, Kill: kill, Fallback: kill.Add(maxLead)}
+		p.maxHold = policy.orderly(now.Add(maxHold))
 	}
 	p.Renewed(now, deadline)
 	return p
@@ -55,6 +54,16 @@ func (p *Planner) Cause() Cause { return p.cause }
 func (p *Planner) Renewed(now, deadline Instant) Schedule {
 	if p.cause == NotStopped {
 		p.schedule = earliest(p.policy.Within(deadline.Sub(now)).before(deadline), p.maxHold)
+	}
+	return p.schedule
+}
+
+// Moved records that the lock is to be given up, and returns the schedule: SIGTERM at once,
+// and SIGKILL after the policy's notice, unless the lock's deadline requires it sooner.
+func (p *Planner) Moved(now Instant) Schedule {
+	if p.cause == NotStopped {
+		p.cause = Moved
+		p.schedule = earliest(p.schedule, p.policy.orderly(now))
 	}
 	return p.schedule
 }

@@ -68,3 +68,9 @@ func (p Policy) before(deadline Instant) Schedule {
 		Fallback: deadline.Add(-p.Lead / 2),
 	}
 }
+
+// orderly returns the schedule for a stop that begins at term, under a lock that is still renewed.
+func (p Policy) orderly(term Instant) Schedule {
+	kill := term.Add(p.Notice())
+	return Schedule{Term: term, Kill: kill, Fallback: kill.Add(maxLead)}
+}

@@ -54,5 +54,6 @@
 //
 // A shim never reaches main: it runs while this package is initialized. If the shim
 // dies, the caller takes all its children for descendants of the command. It then also
-// kills and reaps any that it has started by other means, such as a credential plugin.
+// kills and reaps any that it has started by other means, such as a credential plugin, and
+// the shims of its other commands.
 package supervise

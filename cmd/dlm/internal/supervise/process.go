@@ -66,15 +66,9 @@ func Start(spec Spec) (*Process, error) {
 	if err := adoptOrphans(); err != nil {
 		return nil, fmt.Errorf("prepare to start a command: %w", err)
 	}
-	ours, theirs, err := socketPair()
+	pid, ours, err := connectShim(&spec)
 	if err != nil {
-		return nil, fmt.Errorf("prepare to start a command: %w", err)
-	}
-	pid, err := startShim(theirs, &spec)
-	_ = unix.Close(theirs)
-	if err != nil {
-		_ = unix.Close(ours)
-		return nil, fmt.Errorf("start the supervisor of the command: %w", err)
+		return nil, err
 	}
 	shim, err := os.FindProcess(pid)
 	if err != nil {
@@ -120,6 +114,27 @@ func Start(spec Spec) (*Process, error) {
 		return nil, ErrTooLate
 	}
 	return nil, errors.New("the supervisor of the command died")
+}
+
+// connecting serializes connectShim. A new socket is inheritable for a moment, and a shim that
+// got another's would keep that one from noticing the caller's death.
+var connecting sync.Mutex
+
+// connectShim starts a shim, and returns its process id and the socket to it.
+func connectShim(spec *Spec) (pid, ctl int, err error) {
+	connecting.Lock()
+	defer connecting.Unlock()
+	ours, theirs, err := socketPair()
+	if err != nil {
+		return 0, 0, fmt.Errorf("prepare to start a command: %w", err)
+	}
+	pid, err = startShim(theirs, spec)
+	_ = unix.Close(theirs)
+	if err != nil {
+		_ = unix.Close(ours)
+		return 0, 0, fmt.Errorf("start the supervisor of the command: %w", err)
+	}
+	return pid, ours, nil
 }
 
 // socketPair returns two connected sockets that no command inherits. The first

@@ -1,0 +1,127 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/internal/shard"
+	"github.com/go-dlm/dlm/internal/sharing"
+)
+
+// sharedWork is the pools and the shard groups in a listing.
+type sharedWork struct {
+	pools  []sharing.Pool
+	groups []shard.Group
+}
+
+// findSharedWork examines the listing of all keys with a prefix.
+func findSharedWork(list []dlm.LockInfo, prefix string) sharedWork {
+	// The shards that the prefix hides would seem to have no owner.
+	groups := slices.DeleteFunc(shard.Groups(list), func(g shard.Group) bool { return !strings.HasPrefix(g.Name+"/", prefix) })
+	return sharedWork{pools: sharing.Pools(list), groups: groups}
+}
+
+// write prints a table of the pools and one of the groups, each only if there are any.
+func (s sharedWork) write(w io.Writer) error {
+	var b strings.Builder
+	if len(s.pools) > 0 {
+		b.WriteByte('\n')
+		writePools(&b, s.pools)
+	}
+	if len(s.groups) > 0 {
+		b.WriteByte('\n')
+		writeGroups(&b, s.groups)
+	}
+	_, err := io.WriteString(w, b.String())
+	return err
+}
+
+func writePools(b *strings.Builder, pools []sharing.Pool) {
+	t := newTable(b, "POOL", "ITEM", "HOLDER", "STATE")
+	for _, p := range pools {
+		for _, item := range p.Items {
+			state := "in use"
+			if item.OutOfService {
+				state = "out of service"
+			}
+			t.row(quote(p.Name), quote(item.Name), quote(item.Holder), state)
+		}
+		if p.Waiting > 0 {
+			t.row(quote(p.Name), "-", "-", fmt.Sprintf("%d waiting", p.Waiting))
+		}
+	}
+	_ = t.flush() // a Builder does not fail
+}
+
+func writeGroups(b *strings.Builder, groups []shard.Group) {
+	t := newTable(b, "GROUP", "MEMBER", "STATE", "COUNT", "SHARDS")
+	for _, g := range groups {
+		row := func(member, state string, shards []int) {
+			t.row(quote(g.Name), member, state, fmt.Sprintf("%d/%d", len(shards), g.Shards), formatRanges(shards))
+		}
+		for _, m := range g.Members {
+			state := "active"
+			if m.Leaving {
+				state = "leaving"
+			}
+			row(quote(m.ID), state, m.Shards)
+		}
+		if len(g.Unowned) > 0 {
+			row("-", "unowned", g.Unowned)
+		}
+	}
+	_ = t.flush() // a Builder does not fail
+}
+
+// formatRanges writes ascending numbers as in "0-3,7", or "-" if there are none.
+func formatRanges(numbers []int) string {
+	if len(numbers) == 0 {
+		return "-"
+	}
+	var ranges []string
+	for len(numbers) > 0 {
+		n := 1
+		for n < len(numbers) && numbers[n] == numbers[0]+n {
+			n++
+		}
+		text := strconv.Itoa(numbers[0])
+		if n > 1 {
+			text += "-" + strconv.Itoa(numbers[n-1])
+		}
+		ranges, numbers = append(ranges, text), numbers[n:]
+	}
+	return strings.Join(ranges, ",")
+}
+
+// placeJSON says what a key is to a pool or a group. The fields are absent for other keys.
+type placeJSON struct {
+	Pool   string `json:"pool,omitempty"`
+	Item   string `json:"item,omitempty"`
+	Group  string `json:"group,omitempty"`
+	Shard  *int   `json:"shard,omitempty"`
+	Member string `json:"member,omitempty"`
+}
+
+// places returns the place of each key that has one.
+func (s sharedWork) places() map[string]placeJSON {
+	places := make(map[string]placeJSON)
+	for _, p := range s.pools {
+		places[p.Name] = placeJSON{Pool: p.Name}
+		for _, item := range p.Items {
+			places[item.Key] = placeJSON{Pool: p.Name, Item: item.Name}
+		}
+	}
+	for _, g := range s.groups {
+		places[shard.MembersKey(g.Name)] = placeJSON{Group: g.Name}
+		for _, m := range g.Members {
+			for _, n := range m.Shards {
+				places[shard.Key(g.Name, n)] = placeJSON{Group: g.Name, Shard: &n, Member: m.ID}
+			}
+		}
+	}
+	return places
+}

@@ -1,0 +1,212 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"os"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/stop"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
+	"github.com/go-dlm/dlm/internal/shard"
+)
+
+// member is one dlm run --shards: a member of a shard group, with a job for each shard
+// that it owns.
+type member struct {
+	*request
+	opts  *runOptions
+	args  []string
+	group *dlm.ShardGroup
+	leave context.CancelFunc
+
+	mu       sync.Mutex
+	jobs     map[string]*job // those that run, by key
+	joined   bool            // the store has responded, and the group has begun to run
+	fatal    error           // why no further command may start
+	reported time.Time       // when a failure of the store was last reported
+}
+
+func newMember(req *request, opts *runOptions, args []string) *member {
+	m := &member{request: req, opts: opts, args: args, jobs: make(map[string]*job)}
+	req.name = "the shard group " + quote(req.key)
+	req.observer, req.obtain = m, m.connect
+	return m
+}
+
+// run takes part in the group until a signal or a fatal error. The error carries the exit code.
+func (m *member) run(ctx context.Context) error {
+	defer m.close()
+	if _, err := supervise.LookPath(m.args[0]); err != nil {
+		return cannotExecute(m.args[0], err) // before other members give up shards to this one
+	}
+	if err := m.acquire(ctx); err != nil {
+		return beforeStart(err)
+	}
+	defer closeManager(m.manager, timeouts.Close)
+	staying, leave := context.WithCancel(ctx)
+	defer leave()
+	m.mu.Lock()
+	m.leave, m.joined = leave, true
+	m.mu.Unlock()
+	m.notice("joining %s, which has %d shards", m.name, m.opts.shards)
+	result := make(chan error, 1)
+	go func() { result <- m.group.Run(staying, m.work) }()
+	for {
+		select {
+		case err := <-result:
+			return m.explain(ctx, err)
+		case sig := <-m.signals:
+			switch {
+			case !slices.Contains(endings, sig):
+				m.broadcast(sig)
+			case staying.Err() == nil:
+				m.notice("%v; leaving %s", sig, m.name)
+				leave()
+			}
+		}
+	}
+}
+
+// connect creates the group and checks that the store responds. It takes no lock: Run does,
+// and would retry an unusable store without limit.
+func (m *member) connect(ctx context.Context) (_ *dlm.Lock, err error) {
+	// A move waits until no process of the command is left. The job itself limits that time.
+	m.group, err = dlm.NewShardGroup(m.manager, m.key, m.opts.shards, &dlm.ShardConfig{TTL: m.opts.ttl, DrainTimeout: dlm.MaxTTL})
+	if err == nil {
+		_, err = m.manager.GetLock(ctx, shard.MembersKey(m.key))
+	}
+	return nil, err
+}
+
+// explain turns the result of Run into the exit code.
+func (m *member) explain(ctx context.Context, err error) error {
+	if fatal := m.fatalError(); fatal != nil {
+		return fatal
+	}
+	if exit, ok := errors.AsType[*exitError](err); ok {
+		return exitWith(exit.code, "a shard's command keeps failing, so this member has left %s", m.name)
+	}
+	if err == nil || errors.Is(err, dlm.ErrInvalid) {
+		return storeError(ctx, m.store, err)
+	}
+	m.say("warning: some locks of %s stay until they expire (--ttl %v): %s", m.name, m.opts.ttl, plainError(err))
+	return nil
+}
+
+// work runs the command for a shard once. The group calls it again while it owns the shard.
+func (m *member) work(ctx context.Context, number int) error {
+	j := m.newJob(ctx, number)
+	if !m.register(j) {
+		<-ctx.Done() // the member is leaving
+		return nil
+	}
+	defer m.unregister(j)
+	err := j.launch(ctx)
+	if err != nil {
+		return m.notStarted(ctx, j, err)
+	}
+	m.notice("started the command for shard %d (token %d)", number, j.lock.Token)
+	j.loop(context.WithoutCancel(ctx))
+	if j.supervisorDied {
+		// To find what that supervisor left, dlm has killed all its descendants.
+		m.fail(exitWith(exitInternal, "a supervisor died, so this member has killed its commands and left %s", m.name))
+	}
+	if j.plan.Cause() != stop.NotStopped {
+		return nil // the command has not failed by itself
+	}
+	if code := j.exitCode(); code != 0 {
+		m.say("the command for shard %d exited with %d", number, code)
+		return &exitError{code: code}
+	}
+	return nil
+}
+
+// newJob returns the job for the shard whose lock is in ctx.
+func (m *member) newJob(ctx context.Context, number int) *job {
+	lock := dlm.LockFromContext(ctx)
+	req := &request{
+		messenger: m.messenger, opts: m.request.opts, store: m.store, key: lock.Key, name: "shard " + strconv.Itoa(number),
+		enclosing: m.enclosing, signals: make(chan os.Signal, 8), trace: m.trace, manager: m.manager, lock: lock,
+	}
+	j := newJob(req, m.opts, m.args)
+	j.vars, j.shardCtx = []string{"DLM_SHARD=" + strconv.Itoa(number)}, ctx
+	return j
+}
+
+// notStarted handles a command that did not start. If it cannot be executed, neither can
+// those of the other shards.
+func (m *member) notStarted(ctx context.Context, j *job, err error) error {
+	if ctx.Err() != nil || j.lock.Err() != nil || errors.Is(err, supervise.ErrTooLate) {
+		return nil
+	}
+	m.fail(cannotExecute(m.args[0], err))
+	return nil
+}
+
+// fail makes the member leave, and dlm exit with the first such error.
+func (m *member) fail(err error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.fatal == nil {
+		m.fatal = err
+	}
+	m.leave()
+}
+
+func (m *member) fatalError() error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.fatal
+}
+
+// register records a job, and reports whether it may start.
+func (m *member) register(j *job) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.fatal == nil {
+		m.jobs[j.key] = j
+	}
+	return m.fatal == nil
+}
+
+func (m *member) unregister(j *job) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	delete(m.jobs, j.key)
+}
+
+// broadcast forwards a signal to all commands.
+func (m *member) broadcast(sig os.Signal) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, j := range m.jobs {
+		select {
+		case j.signals <- sig:
+		default:
+		}
+	}
+}
+
+// Observe implements [dlm.Observer]. It passes each event to the job of its key.
+func (m *member) Observe(e dlm.Event) {
+	m.mu.Lock()
+	j := m.jobs[e.Key]
+	// The group retries without limit, so a lasting failure is reported once a minute.
+	report := e.Kind == dlm.EventStoreError && m.joined && time.Since(m.reported) >= time.Minute
+	if report {
+		m.reported = time.Now()
+	}
+	m.mu.Unlock()
+	if report {
+		m.say("warning: a request to %v failed: %s; retrying", m.store, plainError(e.Err))
+	}
+	if j != nil {
+		j.Observe(e)
+	}
+}
