@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/sharing"
 )
 
 // Takeover runs each tick of a scheduled job on one node, like [Once], and repeats it
@@ -53,11 +54,7 @@ type TakeoverConfig struct {
 	RetryFailed bool
 }
 
-const (
-	defaultTakeoverTTL = 30 * time.Second
-	// ttlCheckSuffix ends the key on which a runner tries a TTL as long as the window.
-	ttlCheckSuffix = "/ttl-check"
-)
+const defaultTakeoverTTL = 30 * time.Second
 
 // NewTakeover returns the Takeover of a job. It does not contact the store. The window
 // is rounded up to whole seconds, and must be at most [MaxTTL]. The manager must renew
@@ -75,7 +72,7 @@ func NewTakeover(m OptionsManager, job string, window time.Duration, cfg *Takeov
 	case window <= 0 || window > MaxTTL:
 		return nil, invalidf("window is %v, must be above 0 and at most %v", window, MaxTTL)
 	}
-	if err := checkKey(job + onceSeparator + ttlCheckSuffix); err != nil {
+	if err := checkKey(job + onceSeparator + sharing.TTLCheckSuffix); err != nil {
 		return nil, err
 	}
 	props := m.Properties()
@@ -142,7 +139,7 @@ func (t *Takeover) Do(ctx context.Context, tick string, fn func(ctx context.Cont
 	if err != nil {
 		return err
 	}
-	if err := checkKey(key + ttlCheckSuffix); err != nil {
+	if err := checkKey(key + sharing.TTLCheckSuffix); err != nil {
 		return err
 	}
 	// Clear the owner: re-entry would let a run claim its own tick again.
@@ -150,7 +147,7 @@ func (t *Takeover) Do(ctx context.Context, tick string, fn func(ctx context.Cont
 	if err != nil {
 		return err
 	}
-	if err := t.beginRun(ctx, lock); err != nil {
+	if err := t.beginRun(ctx, key, lock); err != nil {
 		return joinRelease(ctx, t.m, lock, err)
 	}
 	succeeded := false
@@ -164,14 +161,14 @@ func (t *Takeover) Do(ctx context.Context, tick string, fn func(ctx context.Cont
 }
 
 // beginRun checks that a run may start under the lock, and enters its critical section.
-func (t *Takeover) beginRun(ctx context.Context, lock *Lock) error {
+func (t *Takeover) beginRun(ctx context.Context, key string, lock *Lock) error {
 	if lock.g == nil {
 		return invalidf("lock was not acquired from a Manager")
 	}
 	if err := t.checkManager(lock.g.m); err != nil { // NewTakeover cannot see a wrapped manager
 		return err
 	}
-	if err := t.checkWindow(ctx, lock.Key); err != nil {
+	if err := t.checkWindow(ctx, key); err != nil {
 		return err
 	}
 	if err := ctxErr(ctx); err != nil {
@@ -189,7 +186,7 @@ func (t *Takeover) beginRun(ctx context.Context, lock *Lock) error {
 func (t *Takeover) checkWindow(ctx context.Context, key string) error {
 	ctx, cancel := context.WithTimeout(WithOwner(ctx, ""), releaseTimeout)
 	defer cancel()
-	probe, err := t.m.TryLock(ctx, key+ttlCheckSuffix, t.window)
+	probe, err := t.m.TryLock(ctx, key+sharing.TTLCheckSuffix, t.window)
 	if err == nil {
 		_ = joinRelease(ctx, t.m, probe, nil) // a probe that stays held blocks nothing
 	}

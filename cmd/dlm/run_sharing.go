@@ -21,9 +21,9 @@ type sharingOptions struct {
 
 func (o *sharingOptions) define(f *pflag.FlagSet) {
 	durationVar(f, &o.takeover, "takeover", "", 0, "run on one host; the others stand by this long,\nand take over if it dies")
-	f.BoolVar(&o.retryFailed, "retry-failed", false, "with --takeover, also take over if COMMAND fails")
+	f.BoolVar(&o.retryFailed, "retry-failed", false, "with --takeover, also take over after a failure")
 	f.StringArrayVar(&o.itemLists, "any", nil, "lock any one of these comma-separated `items` of\nthe pool KEY, and set DLM_ITEM")
-	f.IntVar(&o.shards, "shards", 0, "divide this many shards among the members of the\ngroup KEY; run COMMAND for each, with DLM_SHARD")
+	f.IntVar(&o.shards, "shards", 0, "divide this many shards among the group KEY,\nand run COMMAND for each, with DLM_SHARD")
 }
 
 // exclusion names flags that cannot be combined with another, and says why.

@@ -30,6 +30,9 @@ func (t *tickRun) finish() error {
 
 // claimTick stands by until this host is to run the job of --takeover.
 func (j *job) claimTick(ctx context.Context) (*dlm.Lock, error) {
+	if room := dlm.MaxKeyLen - len(sharing.TTLCheckSuffix); len(j.key) > room {
+		return nil, usageError("KEY has %d bytes, must have at most %d with --takeover", len(j.key), room)
+	}
 	store := &tickStore{Manager: j.manager, r: j.request}
 	// With RetryFailed the function alone decides; see endTick.
 	takeover, err := dlm.NewTakeover(store, tickJob, j.opts.takeover, &dlm.TakeoverConfig{TTL: j.opts.ttl, RetryFailed: true})

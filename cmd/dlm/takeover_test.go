@@ -140,3 +140,12 @@ func TestTakeoverOfCommandThatCannotStart(t *testing.T) {
 	startDLM(t, store, "run", "--takeover", "1h", "k", "/missing").expect(127)
 	startDLM(t, store, "run", "--takeover", "1h", "k", "true").expect(0)
 }
+
+func TestTakeoverOfLongestKey(t *testing.T) {
+	t.Parallel()
+	store, key := newStore(t), strings.Repeat("k", 502)
+	startDLM(t, store, "run", "--takeover", "1h", key, "true").expect(0)
+	if code, _, msg := runDLM(t, store, "run", "--takeover", "1h", key+"k", "true"); code != 64 || !isMessage(msg, "at most 502") {
+		t.Errorf("exit code %d: %s", code, msg)
+	}
+}

@@ -9,6 +9,10 @@ import (
 	"github.com/go-dlm/dlm/driver"
 )
 
+// TTLCheckSuffix follows a tick's key in the key on which its runner tries a TTL as long
+// as the window.
+const TTLCheckSuffix = "/ttl-check"
+
 // PoolRole is the role of a caller in a pool's queue.
 const PoolRole = "+pool"
 

@@ -1,6 +1,6 @@
 package main
 
-// sharingMutants are bugs in takeover and pools.
+// sharingMutants are bugs in takeover, pools and dlm run --shards.
 var sharingMutants = []mutant{
 	{
 		name: "takeover/once-hold-is-taken-over",
@@ -29,8 +29,8 @@ var sharingMutants = []mutant{
 	{
 		name: "takeover/runs-although-it-cannot-be-marked",
 		file: "takeover.go",
-		old:  "key+ttlCheckSuffix, t.window)",
-		new:  "key+ttlCheckSuffix, t.cfg.TTL)",
+		old:  "key+sharing.TTLCheckSuffix, t.window)",
+		new:  "key+sharing.TTLCheckSuffix, t.cfg.TTL)",
 		pkg:  ".",
 		test: "^TestTakeoverWindowAboveTheStoresLimit$",
 	},
@@ -57,5 +57,21 @@ var sharingMutants = []mutant{
 		new:  "releaseEach(spares[:0],",
 		pkg:  ".",
 		test: "^TestPoolReleasesSpareItems$",
+	},
+	{
+		name: "takeover/stopped-command-finishes-the-tick",
+		file: "cmd/dlm/takeover.go",
+		old:  "case cause != stop.NotStopped, !j.exited:",
+		new:  "case !j.exited:",
+		pkg:  "./cmd/dlm",
+		test: "^TestTakeoverOutcomes$",
+	},
+	{
+		name: "shards/command-outlives-its-shard",
+		file: "cmd/dlm/shards.go",
+		old:  "DrainTimeout: dlm.MaxTTL",
+		new:  "DrainTimeout: time.Second",
+		pkg:  "./cmd/dlm",
+		test: "^TestShardIsKeptUntilItsCommandIsKilled$",
 	},
 }
