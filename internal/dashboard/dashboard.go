@@ -89,6 +89,7 @@ func (d *Dashboard) API() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("GET "+APIPath+"locks", endpoint(d.listLocks))
 	mux.Handle("GET "+APIPath+"key", endpoint(d.getKey))
+	mux.Handle("GET "+APIPath+"sharing", endpoint(d.getSharing))
 	mux.Handle("GET "+APIPath+"doctor", endpoint(latest(d, d.findings)))
 	mux.Handle("GET "+APIPath+"cluster", endpoint(latest(d, d.cluster)))
 	mux.Handle("GET "+APIPath+"status", endpoint(d.getStatus))

@@ -58,6 +58,33 @@ export interface KeyView {
   canForce: boolean;
 }
 
+export interface PoolView {
+  name: string;
+  waiting: number;
+  items: { name: string; key: string; holder: string; outOfService: boolean }[];
+  itemCount: number;
+  partial: boolean;
+}
+
+export interface ShardsView {
+  count: number;
+  ranges: string;
+}
+
+export interface GroupView {
+  name: string;
+  shards: number;
+  members: { id: string; leaving: boolean; shards: ShardsView }[];
+  memberCount: number;
+  unowned: ShardsView | null;
+}
+
+export interface SharingView {
+  pools: PoolView[];
+  groups: GroupView[];
+  more: boolean;
+}
+
 export interface FindingView {
   severity: string;
   check: string;

@@ -38,6 +38,7 @@ func TestBrowser(t *testing.T) {
 	run("BehindNginx", behindNginx)
 	run("KeyTimeline", keyTimeline)
 	run("HistoryPage", historyPage)
+	run("PoolsAndShards", poolsAndShards)
 	run("OneSourceFails", oneSourceFails)
 	run("LongAndHostileText", longAndHostileText)
 }

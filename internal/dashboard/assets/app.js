@@ -11,6 +11,7 @@ import { historyPage } from "./history-page.js";
 import { keyPage } from "./key-page.js";
 import { locksPage } from "./locks-page.js";
 import { confirmRelease, dialog } from "./release.js";
+import { sharingPage } from "./sharing-page.js";
 import { empty } from "./widgets.js";
 
 const liveMs = 1000;
@@ -18,7 +19,7 @@ const journalMs = 5000;
 const typingMs = 250;
 const outdatedMs = 1000;
 /** @type {Record<string, Page<unknown>>} */
-const pages = { locks: locksPage, key: keyPage, history: historyPage, doctor: doctorPage, cluster: clusterPage };
+const pages = { locks: locksPage, key: keyPage, sharing: sharingPage, history: historyPage, doctor: doctorPage, cluster: clusterPage };
 const tokenInput = byId("token", HTMLInputElement);
 
 let polling = new AbortController();

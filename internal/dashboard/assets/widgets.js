@@ -30,7 +30,7 @@ export const empty = (text) => h("div", { class: "card empty" }, text);
 export const link = (href, text, id = href) => h("a", { href, "data-id": id }, text);
 /** @param {string} key */
 export const keyLink = (key) => link(withQuery("#key", { key }), name(key));
-/** @param {string} title @param {Child[]} controls */
+/** @param {Child} title @param {Child[]} controls */
 export const heading = (title, ...controls) => h("div", { class: "heading" }, h("h2", {}, title), controls);
 
 /** @param {number} ms */
