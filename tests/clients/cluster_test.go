@@ -30,6 +30,7 @@ const (
 	appToken     = "app"
 	nextAppToken = "app-next" // of the same client
 	readerToken  = "reader"
+	limitedToken = "limited" // its TTLs must be from 20s to 1m
 )
 
 // cluster is three nodes and a Go client.
@@ -52,6 +53,7 @@ func startSingleNode(t *testing.T) *cluster {
 func startSharedCluster(t *testing.T) *cluster {
 	clients := fmt.Sprintf("app:\n  token-sha256: [%x, %x]\n  permissions: [acquire, read, force]\n",
 		sha256.Sum256([]byte(appToken)), sha256.Sum256([]byte(nextAppToken))) + daemontest.Client(readerToken, "permissions: [read]")
+	clients += daemontest.Client(limitedToken, "min-ttl: 20s", "max-ttl: 1m")
 	nodes := servers.StartDLMCluster(t, 3, servers.DLMConfig{
 		Program: dlmPath, Args: []string{servers.DLMSlowCommits, "--clients-file", daemontest.File(t, clients)},
 	})

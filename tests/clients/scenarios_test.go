@@ -30,6 +30,8 @@ const maxRunning = 6
 
 var scenarios = []scenario{
 	{name: "all defaults", run: allDefaults, idle: true},
+	{name: "takeover and pool with all defaults", run: sharingDefaults, idle: true},
+	{name: "killed runner", run: killedRunner, idle: true},
 	{name: "stalled program", run: stalledProgram, idle: true, start: startSecureCluster},
 	{name: "slow responses", run: slowResponses, idle: true},
 	{name: "stalled cluster", run: stalledCluster, idle: true},
@@ -58,6 +60,8 @@ var scenarios = []scenario{
 	{name: "close", run: closeClient},
 	{name: "shared locks", run: sharedLocks},
 	{name: "semaphore", run: semaphore},
+	{name: "one pool for all languages", run: onePool},
+	{name: "takeover and pool under TTL limits", run: sharingUnderLimits},
 	{name: "election", run: election},
 	{name: "get and list", run: getAndList},
 	{name: "list in pages", run: listPages},
@@ -112,7 +116,7 @@ func (sc scenario) play(t *testing.T, c *cluster, agents map[agent.Language]*age
 		running.Go(func() {
 			defer prepared() // if it failed early, or -run leaves it out
 			t.Run(string(language), func(t *testing.T) {
-				sc.run(&scene{T: t, cluster: c, language: language, agent: a, awaitFault: func() {
+				sc.run(&scene{T: t, cluster: c, language: language, agent: a, agents: agents, awaitFault: func() {
 					prepared()
 					<-injected
 				}})

@@ -3,6 +3,7 @@ package clients_test
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -30,7 +31,8 @@ type scene struct {
 	*testing.T
 	*cluster
 	language   agent.Language
-	agent      *agent.Agent // shared with the other scenarios
+	agent      *agent.Agent                    // shared with the other scenarios
+	agents     map[agent.Language]*agent.Agent // the same, for each language
 	awaitFault func()
 }
 
@@ -184,7 +186,7 @@ var lastClient atomic.Int64
 func (s *scene) newClient(a *agent.Agent) *client {
 	c := &client{s, a, fmt.Sprint(lastClient.Add(1))}
 	s.Cleanup(func() {
-		if a == s.agent { // other agents are killed
+		if slices.Contains(slices.Collect(maps.Values(s.agents)), a) { // other agents are killed
 			s.await("the client closes", c.send(agent.Request{Op: "close"}).Done)
 		}
 	})

@@ -47,13 +47,19 @@ def block(request):
         options["wait"] = 0
     if request["op"] == "campaign":
         return client.lead(request.get("key", ""), request.get("label", ""), **options)
+    if "window_ms" in request:
+        return client.takeover(
+            request["key"], window=request["window_ms"] / 1000, label=request.get("label", ""), **options
+        )
     options |= {name: request[name] for name in ("shared", "permits", "label") if name in request}
+    if "items" in request:
+        return client.lock_any(request["key"], request["items"], **options)
     return client.lock(request.get("key", ""), **options)
 
 
 def granted(handle, lock):
     locks[handle] = lock
-    send({"id": handle, "token": str(lock.token), "owner": lock.owner})
+    send({"id": handle, "token": str(lock.token), "owner": lock.owner, "item": getattr(lock, "item", "")})
 
 
 def check(lock):

@@ -10,6 +10,7 @@ from dlm_client import UnavailableError, _config
 from dlm_client._http import Node
 from dlm_client._lease import Lease
 from dlm_client._loop import Future, Loop, Task, current, get_running_loop, loop_time, sleep
+from dlm_client._memory import Memory
 from dlm_client._protocol import Claim, Response
 from dlm_client._session import Session
 
@@ -175,6 +176,50 @@ class World(Daemon):
 
     def fail_all(self, fault):
         self.faults = dict.fromkeys("abc", fault)
+
+
+class Host(World):
+    """A session on a store that has queues and expiry. Several hosts can share the store.
+
+    `fault` is called with a method and a body. It returns a fault as in `Daemon`, or None.
+    """
+
+    def __init__(self, store=None, latency=0):
+        super().__init__("dlm://a")
+        self.store, self.latency, self.cluster = store or Memory(), latency, "one"
+        self.fault = lambda method, body: None
+
+    async def post(self, node, method, body, on_sent, hurry):
+        name = method.partition("/")[2]
+        if name == "Info":
+            return Response(200, json.dumps({"clusterId": self.cluster}).encode())
+        self.calls.append(Call(loop_time(), node.name, name, body))
+        fault = self.fault(name, body)
+        if fault == "refused":
+            raise UnavailableError("refused", not_applied=True)
+        on_sent()
+        if fault == "silent":
+            await Future()
+        if isinstance(fault, tuple):
+            return Response(fault[0], json.dumps(fault[1]).encode())
+        await sleep(self.latency)
+        response = await self.store.post(node, method, body, on_sent, hurry)
+        await sleep(self.latency)
+        if fault == "lost":
+            raise UnavailableError("reset")
+        return response
+
+    def start(self, claim):
+        """Return a task that takes a lock."""
+        return Task(self.take(self.lease_for(claim)))
+
+    def crash(self):
+        self.fault = lambda method, body: "refused"
+
+    async def labels(self):
+        """Return the labels of each key's holders and waiters, as another host sees them."""
+        infos, _ = await Host(self.store).session.page("", "")
+        return {i.key: [party.owner.rpartition("/")[0] for party in (*i.holders, *i.waiters)] for i in infos}
 
 
 def run_on(loop, work):

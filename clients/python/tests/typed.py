@@ -2,7 +2,7 @@
 
 from typing import assert_type
 
-from dlm_client import AsyncClient, Client, Lock, MultiLock
+from dlm_client import AsyncClient, AsyncItemLock, AsyncLock, Client, ItemLock, Lock, MultiLock
 from dlm_client.testing import FakeAsyncClient, FakeClient
 
 client: Client = FakeClient()
@@ -27,3 +27,10 @@ async def use() -> None:
     with client.acquire("a") as lock, client.lock_all(["b", "c"]) as locks:
         assert_type(lock, Lock)
         assert_type(locks, MultiLock)
+    with client.acquire_any("pool", ["a"]) as gpu:
+        assert_type(gpu, ItemLock)
+        assert_type(gpu.item, str)
+    async with async_client.lock_any("pool", ["a"]) as item, async_client.takeover("job", window=60) as run:
+        assert_type(item, AsyncItemLock)
+        assert_type(run, AsyncLock)
+    client.takeover("job")  # type: ignore[call-arg]

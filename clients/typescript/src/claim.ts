@@ -1,7 +1,8 @@
 import { isDate } from "node:util/types";
 import { InvalidError } from "./errors.js";
+import { itemRole, maxLabelBytes, poolRole, withRole } from "./roles.js";
 import type { Settings } from "./settings.js";
-import type { LeadOptions, LockOptions, MultiOptions, OnceOptions } from "./types.js";
+import type { LeadOptions, LockOptions, MultiOptions, OnceOptions, TakeoverOptions } from "./types.js";
 
 /** A validated request for a lock. */
 export interface Claim {
@@ -21,9 +22,28 @@ export interface Claim {
   minHold?: { ms: number; renewTtlMs: number };
 }
 
+/** A request for any one of a pool's items. */
+export interface PoolClaim {
+  /** The claim of the pool's own key, which orders the callers. */
+  queue: Claim;
+  items: Claim[];
+}
+
+/** A request to run a tick with takeover. Its label has no role yet. */
+export interface TickClaim extends Claim {
+  /** A whole number of seconds. */
+  windowMs: number;
+  retryFailed: boolean;
+}
+
 export type Defaults = Pick<Settings, "ttlMs" | "waitMs" | "label">;
 
+/** It ends the key on which a tick's runner tries a TTL as long as the window. */
+export const ttlCheckSuffix = "/ttl-check";
+
 const maxKeys = 64;
+const maxItems = 256;
+const takeoverTtlMs = 30_000;
 const maxTtlMs = 366 * 24 * 3600_000;
 
 export function lockClaim(key: string, options: LockOptions, defaults: Defaults): Claim {
@@ -50,6 +70,22 @@ export function multiClaims(keys: readonly string[], options: MultiOptions, defa
   return claims.sort((a, b) => byteOrder(a.key, b.key));
 }
 
+export function poolClaim(pool: string, items: readonly string[], options: MultiOptions, defaults: Defaults): PoolClaim {
+  const given: unknown = items; // narrowing `items` would make its elements any
+  if (!Array.isArray(given)) throw new InvalidError("items must be an array");
+  checkOptions(options, ["ttlMs", "waitMs", "label", "signal"]);
+  checkRange("the number of items", items.length, 1, maxItems);
+  const claim = lockClaim(pool, options, defaults);
+  const label = claim.label || defaults.label; // the daemon names the client only in an empty label, and this one has a role
+  const claims = [...items].map((item, i) => {
+    checkText("an item", item, Math.max(511 - Buffer.byteLength(pool), 0));
+    if (item === "") throw new InvalidError("an item is empty");
+    if (items.indexOf(item) < i) throw new InvalidError(`the pool has the item ${JSON.stringify(item)} twice`);
+    return { ...claim, key: `${pool}/${item}`, label: withRole(label, itemRole(item)) };
+  });
+  return { queue: { ...claim, label: withRole(label, poolRole) }, items: claims };
+}
+
 export function byteOrder(a: string, b: string): number {
   return Buffer.compare(Buffer.from(a), Buffer.from(b));
 }
@@ -67,9 +103,28 @@ export function onceClaim(key: string, options: OnceOptions, defaults: Defaults)
   checkRange("minHoldMs", minHoldMs, 1, maxTtlMs / 2);
   const covering = coveringTtlMs(minHoldMs);
   const { ttlMs = defaults.ttlMs } = options;
-  const claim = lockClaim(tick === undefined ? key : `${key}@${tickName(tick)}`, { ttlMs, label, waitMs: 0 }, defaults);
+  const claim = lockClaim(tickKey(key, tick), { ttlMs, label, waitMs: 0 }, defaults);
   const renewTtlMs = options.ttlMs === undefined ? Math.min(claim.ttlMs, covering) : claim.ttlMs;
   return { ...claim, ttlMs: Math.max(covering, renewTtlMs), minHold: { ms: minHoldMs, renewTtlMs } };
+}
+
+/** Its key is that of onceClaim, so that hosts can change between the two one at a time. */
+export function takeoverClaim(key: string, options: TakeoverOptions, defaults: Defaults): TickClaim {
+  checkOptions(options, ["windowMs", "tick", "ttlMs", "retryFailed", "label", "signal"]);
+  checkKey(key);
+  checkRange("windowMs", options.windowMs, 1, maxTtlMs);
+  const windowMs = Math.ceil(options.windowMs / 1000) * 1000;
+  const { tick, ttlMs = Math.min(takeoverTtlMs, windowMs / 3), retryFailed = false, label } = options;
+  // Standbys tell a finished run by its TTL, so that of a running one must be well below it.
+  checkRange("ttlMs, which is at most half the window,", ttlMs, 1, windowMs / 2);
+  if (typeof retryFailed !== "boolean") throw new InvalidError("retryFailed must be true or false");
+  const claim = lockClaim(tickKey(key, tick), { ttlMs, label, waitMs: 0 }, defaults);
+  checkText("key", claim.key, 512 - ttlCheckSuffix.length);
+  return { ...claim, label: claim.label || defaults.label, windowMs, retryFailed };
+}
+
+function tickKey(key: string, tick: string | Date | undefined): string {
+  return tick === undefined ? key : `${key}@${tickName(tick)}`;
 }
 
 /** A date gets the name that Go's TickAt gives it, which has no trailing zeros in the fraction. */
@@ -116,7 +171,7 @@ export function checkOptions(options: unknown, names: string[]): void {
 }
 
 function checkLabel(name: string, label: string): void {
-  checkText(name, label, 128);
+  checkText(name, label, maxLabelBytes);
   if (/[^!-~\x80-\uffff]/.test(label)) throw new InvalidError(`${name} must be printable text without spaces`);
 }
 

@@ -1,7 +1,8 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { onAbort, until } from "./async.js";
 import type { Backend } from "./backend.js";
-import { checkKey, checkOptions, checkText, type Claim, leadClaim, lockClaim, multiClaims, onceClaim } from "./claim.js";
+import { checkKey, checkOptions, checkText, type Claim } from "./claim.js";
+import { leadClaim, lockClaim, multiClaims, onceClaim, poolClaim, takeoverClaim } from "./claim.js";
 import { systemClock } from "./clock.js";
 import { Daemon } from "./daemon.js";
 import { ClosedError, InvalidError, LostError } from "./errors.js";
@@ -9,10 +10,13 @@ import type { Grant } from "./grant.js";
 import { handleOf, type Holding } from "./handle.js";
 import { serializable } from "./json.js";
 import { acquireAll, type Group } from "./multi.js";
+import { PoolRequest } from "./pool.js";
 import { readSettings } from "./settings.js";
+import { Standby } from "./standby.js";
 import { HttpTransport } from "./transport.js";
 import type {
   CallOptions,
+  ItemLock,
   KeyInfo,
   Leader,
   LeadOptions,
@@ -21,6 +25,7 @@ import type {
   MultiLock,
   MultiOptions,
   OnceOptions,
+  TakeoverOptions,
   TryOptions,
 } from "./types.js";
 
@@ -32,12 +37,16 @@ type Work<L, T> = (lock: L) => T | PromiseLike<T>;
 /** The locks whose functions the current code was called from. */
 const enclosing = new AsyncLocalStorage<Grant[]>();
 
-function refuseFunction(args: unknown[]): void {
-  if (args.some((arg) => typeof arg === "function")) throw new InvalidError("this method takes no function; use withLock or withLocks");
+function refuseFunction(args: unknown[], instead = "withLock or withLocks"): void {
+  if (args.some((arg) => typeof arg === "function")) throw new InvalidError(`this method takes no function; use ${instead}`);
 }
 
 function requireFunction(fn: unknown): void {
   if (typeof fn !== "function") throw new InvalidError("the last argument must be a function");
+}
+
+function itemLockOf(pool: string, grant: Grant): ItemLock {
+  return handleOf(grant, { ...grant.id, item: grant.id.key.slice(pool.length + 1) });
 }
 
 function daemonAt(url: string | undefined): Daemon {
@@ -109,12 +118,53 @@ export class Client implements AsyncDisposable {
   }
 
   /**
+   * Waits for any one of a pool's 1 to 256 items. It takes the first free one of the list; if all are held, callers are served
+   * in order of arrival. Give all callers the same items, and use the key `pool` for nothing else: it is their queue.
+   */
+  async lockAny(pool: string, items: readonly string[], options: MultiOptions = {}, ...extra: never[]): Promise<ItemLock> {
+    refuseFunction([options, ...extra], "withAnyLock");
+    return itemLockOf(pool, await this.#acquireAny(pool, items, options));
+  }
+
+  /** Like withLock, for an item of lockAny. */
+  async withAnyLock<T>(
+    pool: string,
+    items: readonly string[],
+    options: MultiOptions,
+    fn: (lock: ItemLock) => T | PromiseLike<T>,
+  ): Promise<T> {
+    requireFunction(fn);
+    const grant = await this.#acquireAny(pool, items, options);
+    return this.#section([grant], grant, itemLockOf(pool, grant), fn);
+  }
+
+  /**
    * Runs a scheduled job on one of the hosts that call this. It calls fn as withLock does, and rejects with HeldError if
    * another call runs the job or began it less than minHoldMs ago. It settles when fn has; the rest of the hold outlasts the
    * client and the process.
    */
   async once<T>(key: string, options: OnceOptions, fn: (lock: Lock) => T | PromiseLike<T>): Promise<T> {
     return this.#run(onceClaim(key, options, this.#backend.defaults), options.signal, fn);
+  }
+
+  /**
+   * Like once, but the other hosts stand by, and one of them calls fn if the runner loses its lock. The job runs at least once,
+   * so it must be safe to repeat. A standby rejects with HeldError when the run has finished, or at the end of the window.
+   * LostError means that a standby may run the job again.
+   */
+  async takeover<T>(key: string, options: TakeoverOptions, fn: (lock: Lock) => T | PromiseLike<T>): Promise<T> {
+    const tick = takeoverClaim(key, options, this.#backend.defaults);
+    requireFunction(fn);
+    const grant = await this.#withSignal(options.signal, ({ signal }) => new Standby(this.#backend, tick).run(signal));
+    return this.#section([grant], grant, handleOf(grant, grant.id), async (lock) => {
+      grant.windowMs = tick.windowMs;
+      try {
+        return await fn(lock);
+      } catch (error) {
+        if (tick.retryFailed || options.signal?.aborted) grant.windowMs = 0;
+        throw error;
+      }
+    });
   }
 
   /**
@@ -189,6 +239,11 @@ export class Client implements AsyncDisposable {
   #acquireAll(keys: readonly string[], options: MultiOptions): Promise<Group> {
     const claims = multiClaims(keys, options, this.#backend.defaults);
     return this.#withSignal(options.signal, (controller) => acquireAll(this.#backend, claims, controller));
+  }
+
+  #acquireAny(pool: string, items: readonly string[], options: MultiOptions): Promise<Grant> {
+    const claim = poolClaim(pool, items, options, this.#backend.defaults);
+    return this.#withSignal(options.signal, ({ signal }) => new PoolRequest(this.#backend, claim, signal).run());
   }
 
   async #run<T>(claim: Claim, signal: AbortSignal | undefined, fn: Work<Lock, T>): Promise<T> {

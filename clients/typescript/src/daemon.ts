@@ -5,6 +5,7 @@ import type { Clock } from "./clock.js";
 import { Cluster, type Runtime } from "./cluster.js";
 import { Grant } from "./grant.js";
 import { Keeper } from "./keeper.js";
+import { markFinished } from "./mark.js";
 import { claimInTime, releaseAt } from "./once.js";
 import type { Prepared } from "./race.js";
 import { release } from "./release.js";
@@ -57,9 +58,10 @@ export class Daemon implements Backend {
     const accept = (granted: Granted): Grant => {
       check?.();
       const end = claim.minHold && this.clock.now() + claim.minHold.ms;
-      const grant = new Grant(granted.id, granted.lease, this.clock, (loss) =>
-        end === undefined ? release(cluster, granted, loss) : releaseAt(end, cluster, granted, loss),
-      );
+      const grant = new Grant(granted.id, granted.lease, this.clock, (loss): Promise<void> => {
+        if (grant.windowMs > 0 && !loss) return cluster.track(markFinished(cluster, granted, grant.windowMs));
+        return end === undefined ? release(cluster, granted, loss) : releaseAt(end, cluster, granted, loss);
+      });
       this.#keeper.add(grant);
       return grant;
     };

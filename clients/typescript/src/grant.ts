@@ -8,6 +8,8 @@ export type Validity = Pick<Lease, "deadline" | "validUntil" | "failure">;
 
 /** The client's state of one lock. It ends once, by a loss or a release. */
 export class Grant<L extends Validity = Validity> implements Holding {
+  /** If it is set, a release without a loss marks a tick as finished: the key stays locked for this long. */
+  windowMs = 0;
   #over = false;
   /** After a release it is made on first use, because a stack trace is costly and few callers ask. */
   #ending: Ending | undefined;
@@ -58,4 +60,16 @@ export class Grant<L extends Validity = Validity> implements Holding {
     this.#ending = loss;
     for (const listener of this.#listeners) listener();
   }
+}
+
+/** Releases a lock under which no work was done, so that its loss does not matter. */
+export function discard(grant: Grant): Promise<void> {
+  return grant.release().catch(() => undefined);
+}
+
+/** Returns the lock, unless the call was aborted or the lock was lost while the call cleaned up its other requests. */
+export async function keepUnlessAborted(grant: Grant, signal: AbortSignal): Promise<Grant> {
+  if (!signal.aborted && grant.held()) return grant;
+  await discard(grant);
+  throw signal.aborted ? signal.reason : grant.ended();
 }

@@ -18,6 +18,7 @@ export {
 export type {
   CallOptions,
   Holder,
+  ItemLock,
   KeyInfo,
   Leader,
   LeadOptions,
@@ -26,6 +27,7 @@ export type {
   MultiLock,
   MultiOptions,
   OnceOptions,
+  TakeoverOptions,
   TryOptions,
   Waiter,
 } from "./types.js";

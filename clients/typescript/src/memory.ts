@@ -122,7 +122,9 @@ export class Memory implements Backend {
       },
     };
     const free = (loss: LostError | undefined): Promise<void> => {
-      const holdEnds = since + (claim.minHold?.ms ?? -Infinity);
+      const finished = grant.windowMs > 0 && !loss;
+      if (finished) holder.claim = { ...claim, ttlMs: grant.windowMs };
+      const holdEnds = finished ? clock.now() + grant.windowMs : since + (claim.minHold?.ms ?? -Infinity);
       if (clock.now() < holdEnds) clock.timer(holdEnds, () => this.#remove(entry, grant), true);
       else this.#remove(entry, grant);
       return loss ? Promise.reject(loss) : Promise.resolve();
@@ -130,7 +132,8 @@ export class Memory implements Backend {
     const grant = new Grant({ key: entry.key, owner, token: ++this.#lastToken }, lease, clock, free);
     this.grants.add(grant);
     grant.onEnd(() => this.grants.delete(grant));
-    entry.holders.push({ claim, owner, since, grant });
+    const holder = { claim, owner, since, grant };
+    entry.holders.push(holder);
     return grant;
   }
 

@@ -6,8 +6,7 @@ import { coveringTtlMs } from "./claim.js";
 import type { Clock } from "./clock.js";
 import type { Cluster } from "./cluster.js";
 import { LostError, messageOf, UnavailableError } from "./errors.js";
-import type { Call } from "./race.js";
-import { release, releaseTimeoutMs } from "./release.js";
+import { release, releaseTimeoutMs, reportPlannedExpiry } from "./release.js";
 import { decodeTerm, encodeLock } from "./wire.js";
 
 /** It leaves time to connect, however short the minimum hold is. */
@@ -77,7 +76,5 @@ async function keep(end: number, cluster: Cluster, { id, lease }: Granted): Prom
     if (error instanceof LostError && clock.now() >= Math.min(lease.validUntil, end)) return;
     throw error;
   }
-  const body = { ...encodeLock(id), plannedExpiry: true };
-  const report: Call<void> = { method: "Report", prepare: () => ({ body, decode: () => undefined }), signal };
-  await cluster.attempt("release", report).catch(() => undefined); // the daemon may keep no history
+  await reportPlannedExpiry(cluster, id);
 }

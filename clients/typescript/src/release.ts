@@ -2,7 +2,8 @@ import type { Granted } from "./acquisition.js";
 import { until } from "./async.js";
 import type { Cluster } from "./cluster.js";
 import { ClosedError, LimitError, LostError, messageOf, UnavailableError } from "./errors.js";
-import { encodeLock } from "./wire.js";
+import type { Call } from "./race.js";
+import { encodeLock, type LockId } from "./wire.js";
 
 /** How long release waits for the store. */
 export const releaseTimeoutMs = 5000;
@@ -30,4 +31,11 @@ export async function release(cluster: Cluster, { id, lease }: Granted, loss: Lo
   // The work was exclusive, so this is no error for the caller.
   const warning = `the lock on ${JSON.stringify(id.key)} may remain until its TTL ends: ${failures.last}`;
   process.emitWarning(warning, "DlmWarning");
+}
+
+/** Tells the daemon that the expiry of a lock is no loss. It never rejects. */
+export async function reportPlannedExpiry(cluster: Cluster, id: LockId): Promise<void> {
+  const body = { ...encodeLock(id), plannedExpiry: true };
+  const report: Call<void> = { method: "Report", prepare: () => ({ body, decode: () => undefined }), signal: cluster.closed };
+  await cluster.attempt("release", report).catch(() => undefined); // the daemon may keep no history
 }

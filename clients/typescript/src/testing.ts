@@ -4,7 +4,8 @@ import { Memory } from "./memory.js";
 
 /**
  * A Client for tests, which keeps its locks in memory and reads no environment variable. Locks exclude each other as they do on
- * the daemon, but never expire. Each FakeClient has its own keys, and fake timers control `waitMs` and `minHoldMs`.
+ * the daemon, but never expire. Each FakeClient has its own keys, and fake timers control `waitMs`, `minHoldMs` and
+ * `windowMs`.
  */
 export class FakeClient extends Client {
   readonly #memory: Memory;

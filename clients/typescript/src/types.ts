@@ -21,7 +21,7 @@ export interface LockOptions extends TryOptions {
   waitMs?: number | undefined;
 }
 
-/** The options of several keys. `waitMs` limits the wait for all of them together. */
+/** The options of several keys, or of a pool. `waitMs` limits the whole wait. */
 export type MultiOptions = Omit<LockOptions, "shared" | "permits">;
 
 export interface OnceOptions extends CallOptions {
@@ -36,6 +36,24 @@ export interface OnceOptions extends CallOptions {
   ttlMs?: number | undefined;
   /** The first part of the owner: up to 128 bytes without spaces. Default: HOST:PID. */
   label?: string | undefined;
+}
+
+export interface TakeoverOptions {
+  /**
+   * How long a host stands by, and how long the key of a finished run stays locked. It is rounded up to whole seconds. Make it
+   * longer than the longest run plus the TTL. Without a tick, a run and the window after it must end before the next run is due.
+   */
+  windowMs: number;
+  /** Names the run: its scheduled time, or any string without "@". The key is then KEY@TICK, as with Go's Takeover. */
+  tick?: string | Date | undefined;
+  /** How long standbys wait after the runner dies: at most half the window. Default: 30 s, or a third of the window if less. */
+  ttlMs?: number | undefined;
+  /** Pass the tick to a standby if the function fails. By default a failed run counts as finished. */
+  retryFailed?: boolean | undefined;
+  /** The first part of the owner: up to 128 bytes without spaces. Default: HOST:PID. */
+  label?: string | undefined;
+  /** Ends the standby. If the function fails after the signal has aborted, as in a shutdown, a standby takes over at once. */
+  signal?: AbortSignal | undefined;
 }
 
 export interface LeadOptions extends CallOptions {
@@ -64,6 +82,11 @@ export interface Lock extends AsyncDisposable {
   check(): void;
   /** Frees the key. Rejects with LostError if the lock was lost before. Further calls give the same result. */
   release(): Promise<void>;
+}
+
+/** The lock on one item of a pool. Its key is POOL/ITEM. */
+export interface ItemLock extends Lock {
+  readonly item: string;
 }
 
 /** Locks on several keys. It is held while all of them are, and its signal aborts when the first is lost. */

@@ -18,6 +18,8 @@ interface Request {
   shared?: boolean;
   permits?: number;
   label?: string;
+  items?: string[];
+  window_ms?: number;
 }
 
 class Canceled extends Error {}
@@ -52,11 +54,19 @@ function find<K, V>(map: Map<K, V>, key: K): V {
 const reasonOf = ({ reason }: dlm.LostError): string => (reason === "gone" || reason === "taken" ? "removed" : reason);
 const infoOf = ({ key, holders, waiters }: dlm.KeyInfo): object => ({ key, holders, waiters: waiters.length });
 
-function hold(request: Request): Promise<object> {
-  const { id, key, ttl_ms: ttlMs, shared, permits, label } = request;
+function enter(request: Request, signal: AbortSignal, body: (lock: dlm.Lock) => Promise<void>): Promise<void> {
+  const { key, ttl_ms: ttlMs, window_ms: windowMs, shared, permits, label, items } = request;
   const client = find(clients, request.client);
+  const waitMs = request.try ? 0 : request.wait_ms;
+  if (request.op === "campaign") return client.lead(key, { nodeId: label ?? "", ttlMs, signal }, body);
+  if (windowMs) return client.takeover(key, { windowMs, ttlMs, label, signal }, body);
+  if (items) return client.withAnyLock(key, items, { ttlMs, waitMs, label, signal }, body);
+  return client.withLock(key, { ttlMs, waitMs, shared, permits, label, signal }, body);
+}
+
+function hold(request: Request): Promise<object> {
+  const { id } = request;
   const controller = new AbortController();
-  const { signal } = controller;
   waits.set(id, controller);
   return new Promise<object>((resolve, reject) => {
     const body = (lock: dlm.Lock): Promise<void> =>
@@ -68,12 +78,9 @@ function hold(request: Request): Promise<object> {
           if (lock.signal.reason.reason === "closed") end();
           else send({ event: "lost", lock: id, reason: reasonOf(lock.signal.reason) });
         });
-        resolve({ token: lock.token, owner: lock.owner });
+        resolve({ token: lock.token, owner: lock.owner, item: "item" in lock ? lock.item : "" });
       });
-    const block: Promise<void> =
-      request.op === "campaign"
-        ? client.lead(key, { nodeId: label ?? "", ttlMs, signal }, body)
-        : client.withLock(key, { ttlMs, waitMs: request.try ? 0 : request.wait_ms, shared, permits, label, signal }, body);
+    const block = enter(request, controller.signal, body);
     block.catch(reject);
   }).finally(() => waits.delete(id));
 }

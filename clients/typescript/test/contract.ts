@@ -66,6 +66,31 @@ const cases: Record<string, (client: Client, key: string) => Promise<void>> = {
     await assert.rejects(run("1"), HeldError);
   },
 
+  "a standby takes over a failed run if asked to, and skips a finished one": async (client, key) => {
+    const options = { windowMs: 600_000, tick: "1", retryFailed: true };
+    const fail = (): never => assert.fail(new RangeError());
+    await assert.rejects(client.takeover(key, options, fail), RangeError);
+    assert.equal(await client.takeover(key, options, (lock) => lock.key), `${key}@1`);
+    await assert.rejects(client.takeover(key, options, fail), HeldError);
+    await assert.rejects(client.once(key, { minHoldMs: 600_000, tick: "1" }, fail), HeldError);
+  },
+
+  "a pool's callers get an item each, in order of arrival": async (client, key) => {
+    const items = ["/dev/0", "b"];
+    const repair = await client.lock(`${key}/b`);
+    const first = await client.lockAny(key, items, { label: "é".repeat(64) });
+    assert.deepEqual([first.item, first.key, first.owner.split("/")[0]], ["/dev/0", `${key}//dev/0`, `${"é".repeat(60)}+item:2`]);
+    for (const waitMs of [0, 5]) await assert.rejects(client.lockAny(key, items, { waitMs }), { name: "HeldError", key });
+    const second = client.lockAny(key, items);
+    await awaitWaiters(client, repair.key, 1);
+    const third = client.withAnyLock(key, items, {}, ({ item }) => item);
+    await awaitWaiters(client, key, 1);
+    await repair.release();
+    assert.equal((await second).item, "b");
+    await first.release();
+    assert.equal(await third, "/dev/0");
+  },
+
   "the leader is visible during its term": async (client, key) => {
     await client.lead(key, { nodeId: "eu/1" }, async ({ token }) => {
       assert.deepEqual(JSON.parse(JSON.stringify(await client.leader(key))), { nodeId: "eu/1", term: String(token) });

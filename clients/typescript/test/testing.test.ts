@@ -23,6 +23,7 @@ test("lose fails each kind of section, and its late release leaves the next hold
     (fn: () => unknown) => client.withLock("k", {}, fn),
     (fn: () => unknown) => client.withLocks(["j", "k"], fn),
     (fn: () => unknown) => client.lead("k", { nodeId: "n" }, fn),
+    (fn: () => unknown) => client.takeover("k", { windowMs: 60_000 }, fn),
     (fn: () => unknown) => client.once("k", { minHoldMs: 60_000 }, fn),
   ];
   for (const section of sections) {

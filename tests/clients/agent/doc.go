@@ -22,6 +22,9 @@
 //	leader    Client, Key                                 Leader, Token
 //	stall     Wait
 //
+// An acquire with Items takes one item of the pool Key, and its reply has the Item. With a
+// Window it runs the tick Key with takeover, and its release ends a successful run.
+//
 // After a stall, the agent blocks in steps of Wait until it exits. Node.js blocks its
 // event loop. Python holds the GIL in a C call, under asyncio on the event loop.
 //

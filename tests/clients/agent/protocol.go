@@ -7,20 +7,22 @@ import (
 
 // Request is a line of an agent's input. Omitted fields have the client's default.
 type Request struct {
-	ID      int64  `json:"id"`
-	Op      string `json:"op"`
-	Client  string `json:"client,omitempty"`
-	URL     string `json:"url,omitempty"`
-	Key     string `json:"key,omitempty"`
-	Prefix  string `json:"prefix,omitempty"`
-	TTL     Millis `json:"ttl_ms,omitempty"`
-	Try     bool   `json:"try,omitempty"`
-	Wait    Millis `json:"wait_ms,omitempty"`
-	Shared  bool   `json:"shared,omitempty"`
-	Permits int    `json:"permits,omitempty"`
-	Label   string `json:"label,omitempty"`
-	Target  int64  `json:"target,omitempty"`
-	Lock    int64  `json:"lock,omitempty"`
+	ID      int64    `json:"id"`
+	Op      string   `json:"op"`
+	Client  string   `json:"client,omitempty"`
+	URL     string   `json:"url,omitempty"`
+	Key     string   `json:"key,omitempty"`
+	Prefix  string   `json:"prefix,omitempty"`
+	TTL     Millis   `json:"ttl_ms,omitempty"`
+	Try     bool     `json:"try,omitempty"`
+	Wait    Millis   `json:"wait_ms,omitempty"`
+	Shared  bool     `json:"shared,omitempty"`
+	Permits int      `json:"permits,omitempty"`
+	Label   string   `json:"label,omitempty"`
+	Items   []string `json:"items,omitempty"`
+	Window  Millis   `json:"window_ms,omitempty"`
+	Target  int64    `json:"target,omitempty"`
+	Lock    int64    `json:"lock,omitempty"`
 }
 
 // Reply is the result of a request.
@@ -29,6 +31,7 @@ type Reply struct {
 	Message   string    `json:"message"`
 	Token     int64     `json:"token,string"`
 	Owner     string    `json:"owner"`
+	Item      string    `json:"item"`
 	Held      bool      `json:"held"`
 	Remaining Millis    `json:"remaining_ms"`
 	Reason    Reason    `json:"reason"`

@@ -1,6 +1,6 @@
 """Distributed locks, semaphores and leader election on the dlm daemon."""
 
-from ._async import AsyncClient, AsyncLock, AsyncMultiLock
+from ._async import AsyncClient, AsyncItemLock, AsyncLock, AsyncMultiLock
 from ._errors import (
     ClosedError,
     DlmError,
@@ -16,10 +16,11 @@ from ._errors import (
     UnsupportedError,
 )
 from ._protocol import Holder, KeyInfo, Leader, Waiter
-from ._sync import Client, Lock, MultiLock
+from ._sync import Client, ItemLock, Lock, MultiLock
 
 __all__ = [
     "AsyncClient",
+    "AsyncItemLock",
     "AsyncLock",
     "AsyncMultiLock",
     "Client",
@@ -28,6 +29,7 @@ __all__ = [
     "HeldError",
     "Holder",
     "InvalidError",
+    "ItemLock",
     "KeyInfo",
     "Leader",
     "LimitError",

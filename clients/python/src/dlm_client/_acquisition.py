@@ -20,7 +20,7 @@ from ._errors import (
 from ._http import Node
 from ._lease import Lease
 from ._loop import CancelledError, Event, Future, Semaphore, Task, Tasks, loop_time, sleep, wait
-from ._nodes import RETRY_TIME, Nodes
+from ._nodes import RETRY_TIME, ClusterPin, Nodes
 from ._race import Call, Race, Request, Window
 from ._running import RunningClock
 from ._threads import warn
@@ -75,7 +75,7 @@ class Acquisition:
         self._admitted: Event | None = None
         self._queued = False  # a call has asked for a place in the queue
         self._position = 0
-        self._cluster = ""  # the one in which it waits
+        self._pin = ClusterPin(nodes, lease.claim.key)
         self._wait_ends = 0.0  # when the wait of the latest call ends at the daemon, at the earliest
         self._asked = False  # a call has ended
         self._lapsed = False  # a provisional grant lapsed before its confirmation
@@ -192,17 +192,7 @@ class Acquisition:
         return grant
 
     async def _verify(self, node: Node) -> None:
-        """Keep a waiter to the cluster in which it found the key held. A new one would grant the key at once."""
-        waiting = self._admitted is not None
-        cluster = await self._nodes.verify(node, waiting)
-        if cluster is None or not waiting:
-            return
-        self._cluster = self._cluster or cluster
-        if cluster == self._cluster:
-            return
-        if not cluster:  # it may be about to join the right one
-            raise UnavailableError("the node is in no cluster", not_applied=True)
-        raise InvalidError(f"{node} is not in the cluster in which {self._claim.key!r} was held")
+        await self._pin.verify(node, waiting=self._admitted is not None)
 
     def _max_pause(self, _: float) -> float:
         return max(self._ticket.patience, 2 * self._nodes.slowness)

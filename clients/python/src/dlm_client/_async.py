@@ -6,7 +6,7 @@ from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from typing import Any, Generic, ParamSpec, Self, TypeVar
 
-from ._base import BaseBlock, BaseClient, BaseHold, BaseLock, BaseMultiLock, note_loss, watched_exit
+from ._base import BaseBlock, BaseClient, BaseHold, BaseItemLock, BaseLock, BaseMultiLock, note_loss, watched_exit
 from ._decorator import hold_during_async
 from ._errors import LostError
 from ._lease import Lease, first_loss
@@ -73,6 +73,9 @@ class _Hold(BaseHold):
         # As in asyncio.timeout: a cancellation is ours only if nobody else has requested one.
         only_ours = self._cancelled and self._cancelled.uncancel() <= self._cancelling
         self._cancelled = None
+        # A task that is being cancelled can fail with any exception.
+        if not (error and self._task and self._task.cancelling() > self._cancelling):
+            self._end_run(error)
         loss = await self._leave()
         if loss and (error is None or (only_ours and isinstance(error, asyncio.CancelledError))):
             raise loss from error
@@ -81,6 +84,7 @@ class _Hold(BaseHold):
 
     async def release(self) -> None:
         """Release the lock, and raise LostError if it was lost. It can be called again."""
+        self._end_run(None)
         if loss := await self._leave():
             raise loss
 
@@ -118,6 +122,10 @@ def _current_task() -> asyncio.Task[object]:
 
 class AsyncLock(_Hold, BaseLock):
     """A lock that is renewed until it is released or lost. It belongs to the event loop that acquired it."""
+
+
+class AsyncItemLock(AsyncLock, BaseItemLock):
+    """The lock on one item of a pool."""
 
 
 class AsyncMultiLock(_Hold, BaseMultiLock):
@@ -194,9 +202,27 @@ class AsyncClient(BaseClient):
         """Like `lock_all`, but the caller calls `AsyncMultiLock.release`, and a loss cancels no task."""
         return await AsyncMultiLock(self._runner, self._claims(keys, ttl, wait, label), None)._take()
 
+    def lock_any(
+        self, pool: str, items: Iterable[str], *, ttl: float | None = None, wait: float | None = None, label: str = ""
+    ) -> AbstractAsyncContextManager[AsyncItemLock]:
+        """Hold any one of a pool's items in an `async with` block; see `Client.lock_any`."""
+        return _Block(AsyncItemLock, self._runner, [self._pool(pool, items, ttl, wait, label)])
+
+    async def acquire_any(
+        self, pool: str, items: Iterable[str], *, ttl: float | None = None, wait: float | None = None, label: str = ""
+    ) -> AsyncItemLock:
+        """Like `lock_any`, but the caller calls `AsyncItemLock.release`, and a loss cancels no task."""
+        return await AsyncItemLock(self._runner, [self._pool(pool, items, ttl, wait, label)], None)._take()
+
     def once(self, key: str, *, min_hold: float, label: str = "") -> AbstractAsyncContextManager[AsyncLock]:
         """Run an `async with` block on only one host; see `Client.once`."""
         return _Block(AsyncLock, self._runner, [self._tick(key, min_hold, label)])
+
+    def takeover(
+        self, key: str, *, window: float, ttl: float | None = None, retry_failed: bool = False, label: str = ""
+    ) -> AbstractAsyncContextManager[AsyncLock]:
+        """Run an `async with` block on one host, and on another if that one dies; see `Client.takeover`."""
+        return _Block(AsyncLock, self._runner, [self._takeover(key, window, ttl, retry_failed, label)])
 
     def locked(
         self,

@@ -16,12 +16,15 @@ from . import _config
 from ._errors import InvalidError, LostError
 from ._http import Http
 from ._lease import Lease, first_loss, now
-from ._protocol import MAX_TTL, Claim, check_seconds, covering_ttl
+from ._protocol import MAX_TTL, TTL_CHECK, Claim, check_seconds, check_text, covering_ttl
 from ._runner import Job, Runner
 
 F = TypeVar("F", bound=Callable[..., object])
 
-_MAX_KEYS = 64  # as in Go
+# As in Go.
+_MAX_KEYS = 64
+_MAX_ITEMS = 256
+_TAKEOVER_TTL = 30.0
 
 
 @cache
@@ -51,6 +54,29 @@ class BaseClient:
     def _tick(self, key: str, min_hold: float, label: str) -> Claim:
         check_seconds("min_hold", min_hold, 0.001, MAX_TTL // 2)
         return replace(self._claim(key, covering_ttl(min_hold), 0, False, 1, label), min_hold=min_hold)
+
+    def _takeover(self, key: str, window: float, ttl: float | None, retry_failed: bool, label: str) -> Claim:
+        check_text("key", key, 1, 512 - len(TTL_CHECK))
+        check_seconds("window", window, 0.001, MAX_TTL)
+        window = math.ceil(window)
+        ttl = min(_TAKEOVER_TTL, window / 3) if ttl is None else ttl
+        # Standbys tell a finished run by its TTL, so that of a running one must be well below it.
+        check_seconds("ttl, which is at most half the window,", ttl, 0.001, window / 2)
+        if type(retry_failed) is not bool:
+            raise InvalidError(f"retry_failed is {retry_failed!r}, must be True or False")
+        return replace(self._claim(key, ttl, 0, False, 1, label), window=window, retry_failed=retry_failed)
+
+    def _pool(self, pool: str, items: Iterable[str], ttl: float | None, wait: float | None, label: str) -> Claim:
+        check_text("pool", pool, 1, 510)
+        if isinstance(items, str | bytes) or not isinstance(items, Iterable):
+            raise InvalidError("items must be a collection of str, such as a list")
+        names = tuple(check_text("each item", item, 1, 511 - len(pool.encode())) for item in items)
+        if not 1 <= len(names) <= _MAX_ITEMS:
+            raise InvalidError(f"the pool has {len(names)} items, must have 1 to {_MAX_ITEMS}")
+        for i, name in enumerate(names):
+            if name in names[:i]:
+                raise InvalidError(f"the pool has the item {name!r} twice")
+        return replace(self._claim(pool, ttl, wait, False, 1, label), items=names)
 
     def _candidacy(self, key: str, node_id: str, ttl: float, wait: float | None) -> Claim:
         return Claim(key, ttl, math.inf if wait is None else wait, label=node_id, election=True)
@@ -87,6 +113,12 @@ class BaseHold:
     def _acquire(self) -> Job[None]:
         return self._runner.submit(lambda session: session.acquire(*self._leases))
 
+    def _end_run(self, error: BaseException | None) -> None:
+        """Decide whether a tick's run counts, given what ended its block. One that was interrupted never does."""
+        lease = self._leases[0]
+        if lease.claim.window and self.held:
+            lease.finished = error is None or (isinstance(error, Exception) and not lease.claim.retry_failed)
+
     def _finish(self) -> Job[LostError | None]:
         for lease in self._leases:
             lease.end("released")
@@ -114,6 +146,17 @@ class BaseLock(BaseHold):
     def token(self) -> int:
         """The fencing token. It is larger than that of every earlier grant of the key."""
         return self._leases[0].token
+
+
+class BaseItemLock(BaseLock):
+    def __init__(self, runner: Runner, claims: list[Claim], block: object) -> None:
+        super().__init__(runner, claims, block)
+        self._pool = claims[0].key
+
+    @property
+    def item(self) -> str:
+        """The item that is held. The lock's key is POOL/ITEM."""
+        return self.key[len(self._pool) + 1 :]
 
 
 class BaseMultiLock(BaseHold):

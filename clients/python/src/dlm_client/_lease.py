@@ -6,6 +6,7 @@ import secrets
 import sys
 import time
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 
 from ._errors import LossReason, LostError
 from ._protocol import Claim, Term
@@ -52,6 +53,7 @@ class Lease:
         self.in_flight = False  # a node may still be working on a request for it
         self.deadline = math.inf
         self.hold_until = -math.inf  # the end of the minimum hold, before which it must not be released
+        self.finished = False  # its tick has been run, so its key is kept for the window instead of being released
         self.renew_at = self.batch_at = math.inf  # when a renewal is due, and from when it may join a batch
         self.span = claim.ttl  # the usable length of the latest term
         self.failures = 0  # of renewals, in a row
@@ -70,6 +72,15 @@ class Lease:
             return False
         self.owner, self.token, self.deadline = owner, token, deadline
         return True
+
+    def adopt(self, attempt: "Lease") -> None:
+        """Take over the grant of another lease, which then has nothing to release. Raise LostError if it is lost."""
+        if loss := attempt.loss():
+            raise loss
+        self.claim = replace(self.claim, key=attempt.claim.key)
+        self.owner, self.token = attempt.owner, attempt.token
+        self.deadline = self._plan(attempt.deadline - attempt.span, Term(attempt.span, attempt.span))
+        self.stored, attempt.stored = True, False
 
     def renewed(self, sent: float, term: Term) -> None:
         """Apply a renewal. It never shortens the lease, and never revives one that has ended."""

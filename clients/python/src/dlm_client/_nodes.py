@@ -252,3 +252,21 @@ class Nodes:
                     warn("retrying: %s", error)
                 pause = backoff(failures // count, random.random()) if busy or failures % count == 0 else 0
                 await sleep(min(max(pause, spread(asked, random.random())), longest, max(left, 0)))
+
+
+class ClusterPin:
+    """Keeps a waiter to the cluster in which it found the key held. A new one would grant the key at once."""
+
+    def __init__(self, nodes: Nodes, key: str) -> None:
+        self._nodes, self._key, self._cluster = nodes, key, ""
+
+    async def verify(self, node: Node, waiting: bool = True) -> None:
+        cluster = await self._nodes.verify(node, waiting)
+        if cluster is None or not waiting:
+            return
+        self._cluster = self._cluster or cluster
+        if cluster == self._cluster:
+            return
+        if not cluster:  # it may be about to join the right one
+            raise UnavailableError("the node is in no cluster", not_applied=True)
+        raise InvalidError(f"{node} is not in the cluster in which {self._key!r} was held")

@@ -16,6 +16,8 @@ T = TypeVar("T")
 Body = Mapping[str, object]
 
 MAX_TTL = 366 * 86400
+MAX_LABEL = 128
+TTL_CHECK = "/ttl-check"  # ends the key on which a tick's runner tries a TTL as long as the window
 _BLANK, _SURROGATE = re.compile(r"[\x00-\x20\x7f]"), re.compile("[\ud800-\udfff]")
 _DURATION, _TOKEN = re.compile(r"-?[0-9]{1,12}(\.[0-9]+)?s"), re.compile("[0-9]{1,19}")
 _REFUSALS: dict[str, type[errors.DlmError]] = {
@@ -105,11 +107,14 @@ class Claim:
     label: str = ""
     election: bool = False
     min_hold: float = 0  # how long the key stays locked after its grant, even if it is released sooner
+    items: tuple[str, ...] = ()  # the key is a pool, and any one of these is wanted
+    window: int = 0  # the key is a tick with takeover: how long to stand by, and how long a finished run keeps the key
+    retry_failed: bool = False  # a run of the tick that fails does not count
 
     def __post_init__(self) -> None:
         check_text("key", self.key, 1, 512)
         label = "node_id" if self.election else "label"
-        if _BLANK.search(check_text(label, self.label, int(self.election), 128)):
+        if _BLANK.search(check_text(label, self.label, int(self.election), MAX_LABEL)):
             raise errors.InvalidError(f"{label} must be printable text without spaces")
         check_seconds("ttl", self.ttl, 0.001, MAX_TTL)
         check_seconds("wait", self.wait, 0, math.inf)

@@ -1,23 +1,28 @@
 """Acquires, releases and inspects locks. Both clients run these coroutines on their background thread."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 from typing import TypeVar
 
 from . import _protocol as protocol
 from ._acquisition import Acquisition, Lanes
+from ._attempts import Attempts
 from ._config import Config
-from ._errors import ClosedError, DlmError, LostError
-from ._http import Transport
+from ._errors import ClosedError, DlmError, LostError, UnavailableError
+from ._http import Node, Transport
 from ._lease import Lease, first_loss
 from ._loop import CancelledError, Event, Task, Tasks, loop_time, sleep, wait
-from ._nodes import RETRY_TIME, Nodes
+from ._nodes import RETRY_TIME, ClusterPin, Nodes
+from ._pool import acquire_any
 from ._race import Call, Race, Request, Window
 from ._renewer import Renewer
+from ._standby import Standby
 from ._threads import warn
 
 T = TypeVar("T")
+_Parse = Callable[[protocol.Body], T]
+_Verify = Callable[[Node], Awaitable[None]]
 
 _RELEASE_TIME = 5.0  # how long a caller waits for a release, which then goes on in the background
 _WITHDRAW_TIME = 1.0  # the same for a withdrawal
@@ -34,6 +39,7 @@ class Session:
         self._lanes = Lanes(self.nodes.running, self._renewer.requests)
         self._release_window, self._read_window = Window(32), Window(16)
         self._waits: dict[Lease, Task[None]] = {}
+        self._attempts: dict[Lease, Attempts] = {}  # of pools and ticks, until the grant or `finish`
         self._blocks: dict[Lease, Event] = {}
         self._releases = Tasks()
         self._min_holds = Tasks()  # each releases a lock when its minimum hold is over
@@ -43,7 +49,7 @@ class Session:
         end = loop_time() + leases[0].claim.wait
         for i, lease in enumerate(leases):
             try:
-                keeper = await self._acquire(lease, end)
+                keeper = await self.acquire_until(lease, end)
             except CancelledError as cancelled:
                 raise first_loss(leases[:i]) or cancelled from None
             if loss := first_loss(leases[:i]):
@@ -55,10 +61,14 @@ class Session:
             if acquisition := self._waits.get(lease):
                 acquisition.cancel()
 
-    async def _acquire(self, lease: Lease, end: float) -> Task[None]:
+    async def acquire_until(self, lease: Lease, end: float) -> Task[None]:
         """Wait for a grant, and return the task that renews it until it ends."""
         self._check_open()
-        acquisition = self._waits[lease] = Task(Acquisition(self.nodes, self._lanes, lease, end).run())
+        if lease.claim.items or lease.claim.window:
+            work = self._adopt_attempt(lease, end)
+        else:
+            work = Acquisition(self.nodes, self._lanes, lease, end).run()
+        acquisition = self._waits[lease] = Task(work)
         try:
             await acquisition
         except CancelledError:
@@ -70,6 +80,18 @@ class Session:
         if lease.block and lease.stored:
             self._blocks[lease] = Event()
         return self._renewer.add(lease)
+
+    async def _adopt_attempt(self, lease: Lease, end: float) -> None:
+        """A pool or a tick can take several requests for locks, each with its own id. The lease gets one's grant."""
+        claim = lease.claim
+        attempts = self._attempts[lease] = Attempts(self)
+        if claim.items:
+            granted = await acquire_any(attempts, claim, end)
+        else:
+            granted = await Standby(attempts, ClusterPin(self.nodes, claim.key), claim, lease.created).run()
+        lease.adopt(granted)
+        self._free(granted)
+        del self._attempts[lease]
 
     async def finish(self, *leases: Lease) -> LostError | None:
         """Release locks or withdraw their requests, all at once. Return a loss if one did not last until now."""
@@ -84,6 +106,10 @@ class Session:
         if block := self._blocks.pop(lease, None):
             block.set()
         loss = lease.loss()
+        if attempts := self._attempts.pop(lease, None):
+            await attempts.discard()
+        if release and lease.finished and not loss:
+            await wait([release])  # the mark has its own time limit, and the caller must learn its outcome
         # After an expiry the nodes are probably unreachable, and the caller has to learn of it.
         if release and not (loss and loss.reason == "expired" and loop_time() >= lease.deadline):
             limit = max(_RELEASE_TIME, 2 * self.nodes.slowness) if lease.token else _WITHDRAW_TIME
@@ -102,6 +128,8 @@ class Session:
         if not lease.stored:
             return None
         lease.stored = False
+        if lease.finished and not lease.loss():
+            return self._releases.start(self._mark_finished(lease))
         if loop_time() < lease.hold_until:
             self._min_holds.start(self._release_later(lease))
             return self._releases.start(self._leave_to_expire(lease))
@@ -122,12 +150,41 @@ class Session:
                 return lease.error(error.reason)
             if lease.deadline < lease.hold_until:  # a slow response has used up part of the lease
                 warn("cannot confirm the minimum hold of %r, so the job may run again: %s", claim.key, error)
-        report = Request(claim.planned_expiry(owner, token), dict)
+        await self._report_planned_expiry(lease)
+        return None
+
+    async def _mark_finished(self, lease: Lease) -> LostError | None:
+        """Extend a tick's lock to the window, and leave it in the store. Return a loss if a standby may run it again.
+
+        That one request decides: it fails if the lock has expired, and after it the lock cannot expire within the
+        window. The lock is not released after a failure either, because the store may have applied the request.
+        """
+        claim = lease.claim
+        request = Request(replace(claim, ttl=claim.window).extend(lease.owner, lease.token), protocol.term)
+        call = Call("Extend", lambda _: request, lease.max_pause)
+
+        def attempt() -> Awaitable[protocol.Term]:
+            return Race(self.nodes, self._release_window, call).run()
+
+        marking = Task(self.nodes.retry(attempt, lambda: claim.ttl, call.max_pause))
+        try:
+            if not await self.nodes.running.wait([marking], claim.ttl):
+                raise UnavailableError(f"no node confirmed it within {claim.ttl:.3g}s")
+            marking.result()
+        except DlmError as error:
+            lease.failure = f"the tick may not be marked as finished: {error}"
+            return lease.error(error.reason if isinstance(error, LostError) else "expired")
+        finally:
+            marking.cancel()
+        await self.nodes.running.wait([self._releases.start(self._report_planned_expiry(lease))], _RELEASE_TIME)
+        return None
+
+    async def _report_planned_expiry(self, lease: Lease) -> None:
+        report = Request(lease.claim.planned_expiry(lease.owner, lease.token), dict)
         with suppress(DlmError):  # the daemon may keep no history, or a proxy may not pass the call
             await Race(
                 self.nodes, self._release_window, Call("Report", lambda _: report, service="HistoryService")
             ).run()
-        return None
 
     async def _release_later(self, lease: Lease) -> None:
         await sleep(lease.hold_until - loop_time())
@@ -161,18 +218,20 @@ class Session:
             warn("cannot release %r, which is left to expire: %s", claim.key, error)
         return None
 
-    async def get(self, key: str) -> protocol.KeyInfo:
+    async def get(self, key: str, verify: _Verify | None = None) -> protocol.KeyInfo:
         self._check_open()
         body = {"key": protocol.check_text("key", key, 1, 512)}
-        return await self._call(self._read_window, "Get", body, protocol.key_info)
+        return await self._call(self._read_window, "Get", body, protocol.key_info, verify)
 
     async def page(self, prefix: str, after: str) -> tuple[list[protocol.KeyInfo], str]:
         self._check_open()
         body = {"prefix": protocol.check_text("prefix", prefix, 0, 512), "after": after}
         return await self._call(self._read_window, "List", body, protocol.page)
 
-    async def _call(self, window: Window, method: str, body: protocol.Body, parse: Callable[[protocol.Body], T]) -> T:
-        call = Call(method, lambda _: Request(body, parse))
+    async def _call(
+        self, window: Window, method: str, body: protocol.Body, parse: _Parse[T], verify: _Verify | None = None
+    ) -> T:
+        call = Call(method, lambda _: Request(body, parse), verify=verify)
         return await self.nodes.retry(lambda: Race(self.nodes, window, call).run(), lambda: RETRY_TIME)
 
     async def close(self, caller: object) -> None:

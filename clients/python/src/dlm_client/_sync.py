@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager
 from functools import partial
 from typing import Generic, ParamSpec, Self, TypeVar
 
-from ._base import BaseBlock, BaseClient, BaseHold, BaseLock, BaseMultiLock, note_loss, watched_exit
+from ._base import BaseBlock, BaseClient, BaseHold, BaseItemLock, BaseLock, BaseMultiLock, note_loss, watched_exit
 from ._decorator import hold_during
 from ._errors import LostError
 from ._lease import Lease, first_loss
@@ -73,6 +73,7 @@ class _Hold(BaseHold):
             if error is None:
                 self.release()
             else:
+                self._end_run(error)
                 note_loss(error, self._leave())
         except BaseException:
             self._finish()  # an interrupt may have come before the release began
@@ -80,6 +81,7 @@ class _Hold(BaseHold):
 
     def release(self) -> None:
         """Release the lock, and raise LostError if it was lost. It can be called again."""
+        self._end_run(None)
         if loss := self._leave():
             raise loss
 
@@ -97,6 +99,10 @@ class _Hold(BaseHold):
 
 class Lock(_Hold, BaseLock):
     """A lock that is renewed until it is released or lost. Any thread may use it."""
+
+
+class ItemLock(Lock, BaseItemLock):
+    """The lock on one item of a pool."""
 
 
 class MultiLock(_Hold, BaseMultiLock):
@@ -178,6 +184,22 @@ class Client(BaseClient):
         """Like `lock_all`, but the caller calls `MultiLock.release`."""
         return MultiLock(self._runner, self._claims(keys, ttl, wait, label), None)._take()
 
+    def lock_any(
+        self, pool: str, items: Iterable[str], *, ttl: float | None = None, wait: float | None = None, label: str = ""
+    ) -> AbstractContextManager[ItemLock]:
+        """Hold any one of a pool's 1 to 256 items in a `with` block. `ItemLock.item` says which.
+
+        It takes the first free item of the list. If all are held, callers are served in order of arrival. Give all
+        callers the same items, and use the key `pool` for nothing else: it is their queue.
+        """
+        return _Block(ItemLock, self._runner, [self._pool(pool, items, ttl, wait, label)])
+
+    def acquire_any(
+        self, pool: str, items: Iterable[str], *, ttl: float | None = None, wait: float | None = None, label: str = ""
+    ) -> ItemLock:
+        """Like `lock_any`, but the caller calls `ItemLock.release`."""
+        return ItemLock(self._runner, [self._pool(pool, items, ttl, wait, label)], None)._take()
+
     def once(self, key: str, *, min_hold: float, label: str = "") -> AbstractContextManager[Lock]:
         """Run a `with` block on only one of the hosts that reach it at about the same time.
 
@@ -185,6 +207,20 @@ class Client(BaseClient):
         exits, from the grant. The others get HeldError at once. UnavailableError comes after two thirds of `min_hold`.
         """
         return _Block(Lock, self._runner, [self._tick(key, min_hold, label)])
+
+    def takeover(
+        self, key: str, *, window: float, ttl: float | None = None, retry_failed: bool = False, label: str = ""
+    ) -> AbstractContextManager[Lock]:
+        """Like `once`, but the other hosts stand by, and one of them runs the block if the runner loses its lock.
+
+        The block runs at least once, so it must be safe to repeat. A standby gets HeldError when the run has finished,
+        or after `window` seconds. A finished run keeps the key locked for as long. `ttl` is how long standbys wait for
+        a dead runner: by default 30, or a third of the window if that is less.
+
+        A block that raises an Exception has finished the run too, unless `retry_failed` is set. After
+        KeyboardInterrupt, SystemExit or a cancellation, a standby takes over at once.
+        """
+        return _Block(Lock, self._runner, [self._takeover(key, window, ttl, retry_failed, label)])
 
     def locked(
         self,

@@ -1,0 +1,210 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setImmediate } from "node:timers/promises";
+import { HeldError, InvalidError, type LostError, type TakeoverOptions } from "../src";
+import { FakeClient } from "../src/testing";
+import { ok, refusal, type Reply, reset, type Seen, silent, World } from "./fake";
+
+const hour = { windowMs: 3_600_000, label: "me" };
+const nameOf = (error: unknown): string | undefined => (error as Error | undefined)?.name;
+const on = (world: World, method: string, key = "k"): Seen[] => world.seen.filter((r) => r.method === method && r.body.key === key);
+const holder = (owner: string, ttl: number, remaining = ttl): Reply =>
+  ok({ lock: { key: "k", holders: [{ owner, token: "1", ttl: `${ttl}s`, remaining: `${remaining}s` }] } });
+const running = holder("other+run:3600s/1", 30);
+const free = ok({ lock: { key: "k" } });
+
+/** Returns a world in which the first try finds the key held. */
+function standingBy(get: (request: Seen) => Reply): World {
+  const world = new World("dlm://a");
+  world.script = (request) => {
+    if (request.method === "Get") return get(request);
+    return request.method === "TryLock" && on(world, "TryLock").length === 1 ? refusal("HELD") : undefined;
+  };
+  return world;
+}
+
+test("a standby takes over when the lease expires, renews, and marks the tick as finished", async () => {
+  const world = standingBy(({ at }) => (at < 100_500 ? holder("other+run:3600s/1", 30, Math.min(30, 100.5 - at / 1000)) : free));
+  const result = world.watch(world.client.takeover("k", hour, () => new Promise<void>((end) => world.clock.timer(135_000, end))));
+  await world.clock.runTo(135_000);
+  await world.client.close();
+  assert.deepEqual([result, world.busy], [{ at: 135_000, value: undefined }, false]);
+  const tries = world.seen.filter(({ method }) => method === "TryLock").map(({ at, body }) => [at, body.key, body.label, body.ttl]);
+  assert.deepEqual(tries, [
+    [0, "k", "me+run:3600s", "30.000s"],
+    [100_501, "k", "me+takeover:3600s", "30.000s"],
+    [100_501, "k/ttl-check", "me", "3600.000s"],
+  ]);
+  assert.deepEqual(on(world, "Extend").map(({ body }) => body.ttl), ["30.000s", "30.000s", "30.000s", "3600.000s"]);
+  assert.deepEqual([world.bodies("Release").map(({ key }) => key), world.calls("Report")], [["k/ttl-check"], ["a@135000"]]);
+});
+
+test("only an unfinished runner is waited for", async () => {
+  for (const [reply, standsBy] of [
+    [holder("once/1", 30), false],
+    [holder("x+run:60s/1", 60), false], // its own window counts, not the standby's
+    [holder("x+takeover:60s/1@app", 60), false],
+    [holder("x+run:3600s/1", 30, 3000), false], // a renewal arrived after the mark
+    [holder("x+run:60s/1", 30), true],
+    [holder("a/b+takeover:9000s/1", 4000), true],
+    [holder("x+run:60s/y/1", 30), false],
+  ] as const) {
+    const world = standingBy(() => reply);
+    const result = world.watch(world.client.takeover("k", hour, () => assert.fail()));
+    await world.clock.runTo(5000);
+    assert.deepEqual([result.at, nameOf(result.error)], standsBy ? [undefined, undefined] : [0, "HeldError"], JSON.stringify(reply));
+  }
+});
+
+test("a standby gives up before a mark that it has missed can expire", async () => {
+  for (const [reply, name] of [
+    [running, "HeldError"],
+    [reset, "UnavailableError"],
+    [silent, "UnavailableError"],
+    [refusal("RATE_LIMITED"), "RateLimitedError"],
+    [refusal("UNAUTHENTICATED"), "UnauthenticatedError"],
+  ] as const) {
+    const world = standingBy(({ at }) => (at === 0 ? running : reply));
+    const result = world.watch(world.client.takeover("k", { windowMs: 100_000 }, () => assert.fail()));
+    await world.clock.runTo(200_000);
+    assert.deepEqual([result.at, nameOf(result.error), world.busy], [98_999, name, false]);
+  }
+});
+
+test("a new call does not stand by without access", async () => {
+  const unreachable = new World();
+  unreachable.script = ({ method }) => (method === "Info" ? undefined : reset);
+  for (const [world, name] of [
+    [unreachable, "UnavailableError"],
+    [standingBy(() => refusal("PERMISSION_DENIED")), "PermissionDeniedError"],
+  ] as const) {
+    const result = world.watch(world.client.takeover("k", hour, () => assert.fail()));
+    await world.clock.runTo(12_000);
+    assert.equal(nameOf(result.error), name);
+  }
+});
+
+test("a grant after the cutoff is given back", async () => {
+  const world = standingBy(() => {
+    world.clock.time = 3_600_000; // the process is paused, and no timer has run
+    return free;
+  });
+  await assert.rejects(world.client.takeover("k", hour, () => assert.fail()), /the window is over/);
+  assert.equal(on(world, "Release").length, 1);
+});
+
+test("the job does not run if the window is refused as a TTL", async () => {
+  for (const [reply, name] of [
+    [refusal("INVALID"), "InvalidError"],
+    [refusal("PERMISSION_DENIED"), "PermissionDeniedError"],
+    [refusal("HELD"), undefined],
+    [reset, undefined],
+  ] as const) {
+    const world = new World();
+    world.script = ({ body }) => (body.key === "k/ttl-check" ? reply : undefined);
+    const result = world.watch(world.client.takeover("k", hour, () => "ran"));
+    await world.clock.runTo(60_000);
+    assert.deepEqual([nameOf(result.error), result.value, on(world, "Release").length], name ? [name, undefined, 1] : [name, "ran", 0]);
+    if (name) assert.match(String(result.error), /window of 3600000 ms/);
+  }
+});
+
+test("the mark is repeated, and never followed by a release", async () => {
+  for (const [replies, reason] of [
+    [Array<Reply>(20).fill(reset), undefined],
+    [Array<Reply>(1000).fill(reset), "expired"],
+    [Array<Reply>(1000).fill(silent), "expired"],
+    [[refusal("LOST", { lost: { reason: "taken" } })], "taken"],
+  ] as const) {
+    const world = new World();
+    world.next("Extend", ...replies);
+    const result = world.watch(world.client.takeover("k", hour, () => undefined));
+    await world.clock.runTo(30_000);
+    assert.deepEqual([result.at !== undefined, (result.error as LostError | undefined)?.reason], [true, reason]);
+    await world.client.close();
+    assert.deepEqual([on(world, "Release"), world.calls("Report").length], [[], reason ? 0 : 1]);
+  }
+});
+
+test("each outcome of a run either finishes the tick or passes it on", async () => {
+  const fail = (): never => assert.fail(new RangeError());
+  type Job = (world: World, shutdown: AbortController) => unknown;
+  const outcomes: [string, boolean, Job, string | undefined, boolean][] = [
+    ["success", false, () => 1, undefined, true],
+    ["success with retries", true, () => 1, undefined, true],
+    ["failure", false, fail, "RangeError", true],
+    ["failure with retries", true, fail, "RangeError", false],
+    ["shutdown", false, (_, shutdown) => (shutdown.abort(), fail()), "RangeError", false],
+    ["success despite a shutdown", false, (_, shutdown) => shutdown.abort(), undefined, true],
+    ["close", false, ({ client }) => client.close(), "LostError", false],
+    ["expiry", false, ({ clock }) => (clock.time = 40_000), "LostError", false],
+  ];
+  for (const [name, retryFailed, job, error, finished] of outcomes) {
+    const [world, shutdown] = [new World(), new AbortController()];
+    const result = world.watch(world.client.takeover("k", { ...hour, retryFailed, signal: shutdown.signal }, () => job(world, shutdown)));
+    await world.clock.runTo(100_000);
+    const calls = [on(world, "Extend").length, on(world, "Release").length];
+    assert.deepEqual([nameOf(result.error), calls], [error, finished ? [1, 0] : [0, 1]], name);
+  }
+});
+
+test("an abort at any point before the run leaves no lock", async () => {
+  let ranInTime = 0;
+  for (let ticks = 0; ranInTime === 0; ticks++) {
+    const [client, controller] = [new FakeClient(), new AbortController()];
+    const job = (): never => {
+      if (!controller.signal.aborted) ranInTime++;
+      return assert.fail(new RangeError());
+    };
+    const call = assert.rejects(client.takeover("k", { ...hour, retryFailed: true, signal: controller.signal }, job), RangeError);
+    for (let i = 0; i < ticks; i++) await Promise.resolve();
+    controller.abort(new RangeError());
+    await call;
+    assert.deepEqual(await client.list(), []);
+  }
+});
+
+test("an abort and close end a standby at once", async () => {
+  for (const [reply, name] of [[running, "RangeError"], [silent, "RangeError"], [running, "ClosedError"], [silent, "ClosedError"]] as const) {
+    const [world, controller] = [standingBy(() => reply), new AbortController()];
+    const result = world.watch(world.client.takeover("k", { ...hour, signal: controller.signal }, () => assert.fail()));
+    await world.clock.runTo(1500);
+    if (name === "ClosedError") void world.client.close();
+    else controller.abort(new RangeError());
+    await world.clock.runTo(1500);
+    assert.deepEqual([result.at, nameOf(result.error), world.busy], [1500, name, false]);
+  }
+});
+
+test("on a FakeClient, fake timers control the standby and the window", async (t) => {
+  t.mock.timers.enable({ apis: ["setTimeout", "Date"] });
+  const client = new FakeClient();
+  const run = (): Promise<string> => client.takeover("k", { windowMs: 59_500, label: "me" }, ({ owner }) => owner);
+  void client.takeover("k", hour, () => new Promise(() => undefined));
+  const standby = run();
+  await setImmediate();
+  client.lose("k");
+  t.mock.timers.tick(1000);
+  assert.match(await standby, /^me\+takeover:60s\//);
+  t.mock.timers.tick(59_999);
+  await assert.rejects(run(), HeldError);
+  t.mock.timers.tick(1);
+  assert.match(await run(), /^me\+run:60s\//);
+});
+
+test("invalid arguments of takeover", async () => {
+  const client = new FakeClient();
+  for (const [key, options, message] of [
+    ["k", {}, /windowMs must be a number/],
+    ["k", { windowMs: 0 }, /windowMs is 0/],
+    ["k", { windowMs: NaN }, /windowMs is NaN/],
+    ["k", { windowMs: 60_000, ttlMs: 30_001 }, /half the window/],
+    ["k", { ...hour, retryFailed: "no" }, /retryFailed/],
+    ["k", { ...hour, waitMs: 1 }, /unknown option/],
+    ["k", { ...hour, tick: "a@b" }, /tick/],
+    ["k".repeat(503), hour, /at most 502/],
+  ] as const) {
+    const call = client.takeover(key, options as TakeoverOptions, () => assert.fail());
+    await assert.rejects(call, (error) => error instanceof InvalidError && message.test(error.message));
+  }
+});
