@@ -35,6 +35,9 @@ type database struct {
 	path    string
 	file    os.FileInfo
 	minFree int64 // 0 for the default
+	// prepared has the statements of Exec by their text, of which there are few. Parsing the
+	// one that merges a hold costs as much as running it 25 times.
+	prepared map[string]*sql.Stmt
 }
 
 func openDatabase(path, params string) (*database, error) {
@@ -45,7 +48,7 @@ func openDatabase(path, params string) (*database, error) {
 	}
 	db := sql.OpenDB(connector)
 	db.SetMaxOpenConns(1)
-	return &database{db: db}, nil
+	return &database{db: db, prepared: make(map[string]*sql.Stmt)}, nil
 }
 
 // whileBusy repeats f while another process is in the way. Unlike SQLite's own busy handler,
@@ -85,8 +88,27 @@ func (d *database) Exec(ctx context.Context, statements []sqljournal.Statement, 
 	if err := d.checkWrite(ctx, growth); err != nil {
 		return err
 	}
-	err := d.transact(ctx, func(tx *sql.Tx) error { return execAll(tx, statements) })
+	// The transaction will occupy the only connection.
+	if err := whileBusy(ctx, func() error { return d.prepare(ctx, statements) }); err != nil {
+		return err
+	}
+	err := d.transact(ctx, func(tx *sql.Tx) error { return d.execAll(tx, statements) })
 	return sqlitefile.ExplainFull(d.path, err)
+}
+
+// prepare adds the statements to d.prepared. Closing the database closes them.
+func (d *database) prepare(ctx context.Context, statements []sqljournal.Statement) error {
+	for _, s := range statements {
+		if d.prepared[s.SQL] != nil {
+			continue
+		}
+		stmt, err := d.db.PrepareContext(ctx, s.SQL)
+		if err != nil {
+			return err
+		}
+		d.prepared[s.SQL] = stmt
+	}
+	return nil
 }
 
 func (d *database) transact(ctx context.Context, f func(*sql.Tx) error) error {
@@ -103,15 +125,14 @@ func (d *database) transact(ctx context.Context, f func(*sql.Tx) error) error {
 	})
 }
 
-// execAll ends with the transaction's context. One for each statement would cost a goroutine.
-func execAll(tx *sql.Tx, statements []sqljournal.Statement) (err error) {
+// execAll runs prepared statements. It ends with the transaction's context, because one for
+// each statement would cost a goroutine.
+func (d *database) execAll(tx *sql.Tx, statements []sqljournal.Statement) error {
 	ctx := context.Background()
 	var stmt *sql.Stmt // the transaction closes it
 	for i, s := range statements {
 		if i == 0 || s.SQL != statements[i-1].SQL {
-			if stmt, err = tx.PrepareContext(ctx, s.SQL); err != nil {
-				return err
-			}
+			stmt = tx.StmtContext(ctx, d.prepared[s.SQL])
 		}
 		if _, err := stmt.ExecContext(ctx, s.Args...); err != nil {
 			return err

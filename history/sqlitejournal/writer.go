@@ -50,7 +50,13 @@ func (d *database) setUp(ctx context.Context, j *sqljournal.Journal) error {
 		if err := identify(tx.QueryRowContext(ctx, identifySQL)); !errors.Is(err, history.ErrNoJournal) {
 			return err // nil if another process was faster
 		}
-		return execAll(tx, append(j.Schema(), sqljournal.Statement{SQL: fmt.Sprintf("PRAGMA application_id = %d", applicationID)}))
+		for _, s := range j.Schema() {
+			if _, err := tx.ExecContext(ctx, s.SQL, s.Args...); err != nil {
+				return err
+			}
+		}
+		_, err := tx.ExecContext(ctx, fmt.Sprintf("PRAGMA application_id = %d", applicationID))
+		return err
 	})
 	if err != nil {
 		return err

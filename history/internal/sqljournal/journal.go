@@ -44,7 +44,8 @@ type Scan = func(dest ...any) error
 type DB interface {
 	// Query calls row for each row of the result.
 	Query(ctx context.Context, s Statement, row func(Scan) error) error
-	// Exec runs the statements in one transaction. It can fail with ErrNoSpace.
+	// Exec runs the statements in one transaction. It can fail with ErrNoSpace. Their SQL
+	// contains no values, so that it can stay prepared.
 	Exec(ctx context.Context, statements []Statement, growth Growth) error
 	// Capacity returns the size that the disk allows, or math.MaxInt64.
 	Capacity(ctx context.Context) (int64, error)

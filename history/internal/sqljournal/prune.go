@@ -166,10 +166,9 @@ func (j *Journal) deletions(ctx context.Context, m *meta, horizon int64) ([]Stat
 		}
 		return err
 	})
-	slices.SortFunc(holds, compareIDs)
 	remove := j.names.Replace(fmt.Sprintf("DELETE FROM {holds}%s AND state <> %d", whereID, stateHeld))
 	list := make([]Statement, len(holds))
-	for i, h := range holds {
+	for i, h := range inLockOrder(holds) {
 		list[i] = Statement{remove, []any{text(h.Key), h.Token, text(h.Owner)}}
 	}
 	return list, err

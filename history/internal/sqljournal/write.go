@@ -59,13 +59,12 @@ func (j *Journal) Write(ctx context.Context, b *history.Batch) (err error) {
 		return err
 	}
 	writer := writerID(b.Writer)
-	var list []Statement
+	list := make([]Statement, 0, len(b.Holds)+len(b.Runs)+len(b.Gaps)+3)
 	if j.meta.since == 0 {
 		list = append(list, j.sql("UPDATE {meta} SET since = $1 WHERE since = 0", micros(cmp.Or(b.Since, now))))
 	}
-	// All transactions lock holds in the same order, so they cannot deadlock.
-	for _, h := range slices.SortedFunc(slices.Values(b.Holds), compareIDs) {
-		list = append(list, Statement{j.upsert, rowOf(&h, writer)})
+	for _, h := range inLockOrder(b.Holds) {
+		list = append(list, Statement{j.upsert, rowOf(h, writer)})
 		j.unmeasured += rowSize(len(h.Key), len(h.Owner))
 	}
 	if !b.Heartbeat.IsZero() || b.Position != nil {
@@ -106,8 +105,17 @@ func (j *Journal) noteRefusal(ctx context.Context, b *history.Batch, now time.Ti
 	return j.db.Exec(ctx, []Statement{note}, Notes)
 }
 
-func compareIDs(a, b history.Hold) int {
-	return cmp.Or(strings.Compare(a.Key, b.Key), cmp.Compare(a.Token, b.Token), strings.Compare(a.Owner, b.Owner))
+// inLockOrder returns the holds in the order in which all transactions lock them, so that
+// they cannot deadlock.
+func inLockOrder(holds []history.Hold) []*history.Hold {
+	sorted := make([]*history.Hold, len(holds))
+	for i := range holds {
+		sorted[i] = &holds[i]
+	}
+	slices.SortFunc(sorted, func(a, b *history.Hold) int {
+		return cmp.Or(strings.Compare(a.Key, b.Key), cmp.Compare(a.Token, b.Token), strings.Compare(a.Owner, b.Owner))
+	})
+	return sorted
 }
 
 const whereID = " WHERE lock_key = $1 AND token = $2 AND owner = $3"
@@ -154,11 +162,10 @@ func (j *Journal) Abandon(ctx context.Context, w history.Writer, a *history.Aban
 
 // endOpen returns the statements that store the outcomes of holds, unless they have ended meanwhile.
 func (j *Journal) endOpen(holds []history.Hold) []Statement {
-	slices.SortFunc(holds, compareIDs)
 	update := j.names.Replace(fmt.Sprintf("UPDATE {holds} SET state = $4, ended = $5, reason = $6%s AND state = %d", whereID, stateHeld))
 	list := make([]Statement, len(holds))
-	for i, h := range holds {
-		list[i] = Statement{update, []any{text(h.Key), h.Token, text(h.Owner), int64(stateOf(&h)), micros(h.End), text(h.Reason)}}
+	for i, h := range inLockOrder(holds) {
+		list[i] = Statement{update, []any{text(h.Key), h.Token, text(h.Owner), int64(stateOf(h)), micros(h.End), text(h.Reason)}}
 	}
 	return list
 }
