@@ -107,6 +107,9 @@ func (d *driver) measure(ctx context.Context, r *row, w workload) measurement {
 
 func (d *driver) spawn(ctx context.Context, r *row, w workload) (m measurement, err error) {
 	list := d.servers[r.servers]
+	if own := d.servers[r.servers+beforeSuffix]; own != nil && r.program != "" {
+		list = own
+	}
 	if err := d.set.store.flush(ctx, list); err != nil {
 		return m, fmt.Errorf("emptying the servers: %w", err)
 	}

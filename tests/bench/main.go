@@ -6,6 +6,7 @@
 //	go run ./tests/bench -b etcd -w 3 -only dlm-*,mutex
 //	go run ./tests/bench -b mysql -w 3 -before ../old/bin/bench
 //	go run ./tests/bench startup ../old/bin/dlm bin/dlm
+//	go run ./tests/bench newkeys -b mysql ../old/bin/dlm bin/dlm
 //	go run ./tests/bench released -b redis,sqlite -json released.json
 //	go run ./tests/bench scale -clients 1000 -locks 100000 -ttl 30s
 //	go run ./tests/bench overload -b raft,etcd -callers 64,5000
@@ -29,8 +30,10 @@
 //
 // The store "raft" builds the dlm command from this source. To measure another
 // version of the server, set DLM_BENCH_SERVER to the path of its binary.
+// DLM_BENCH_SERVER_BEFORE gives the rows of -before a cluster of their own.
 //
 // The subcommand "startup" compares the CPU time of "dlm run k -- true" between builds.
+// The subcommand "newkeys" starts a crowd of "dlm run" that each take a new key.
 // The subcommand "released" measures what remains of keys that are no longer in use.
 // The subcommand "scale" measures a Raft cluster with many clients and locks.
 // The subcommand "overload" measures pairs against callers, beside a process that holds locks.
@@ -234,6 +237,9 @@ func parent(ctx context.Context, args []string, tb servers.TB, stdout, stderr io
 	}
 	if len(args) > 0 && args[0] == startupCommand {
 		return measureStartup(ctx, args[1:], stdout, stderr)
+	}
+	if len(args) > 0 && args[0] == newKeysCommand {
+		return measureNewKeys(ctx, args[1:], tb, stdout, stderr)
 	}
 	if len(args) > 0 && args[0] == releasedCommand {
 		return measureReleased(ctx, args[1:], tb, stdout, stderr)

@@ -63,6 +63,9 @@ func writePlots(dir string, results []storeResults) error {
 		for _, s := range results {
 			p.addStore(s, f)
 		}
+		if len(p.Groups) == 0 {
+			continue
+		}
 		var svg bytes.Buffer
 		if err := plotTemplate.Execute(&svg, p); err != nil {
 			return err

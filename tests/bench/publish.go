@@ -33,8 +33,8 @@ var (
 		{w3, "handOvers", "W3 hand-overs/s"},
 		{w3, "longest", "W3 longest wait, ms"},
 		{w3, "sent", "W3 requests per acquisition"},
-		{w7, "recovery", "W7 recovery, s"},
 	}
+	recoveryFigures    = []figureRef{{w7, "recovery", "Recovery, s"}}
 	manyCallersFigures = []figureRef{
 		{w8, "rate", "Pairs/s"},
 		{w8, "pairP50", "Pair p50, µs"},
@@ -60,7 +60,8 @@ type storeResults struct {
 }
 
 // publish takes a page and -json files. It replaces the page's marked sections
-// and writes the plots to the directory "images" beside it.
+// and writes the plots to the directory "images" beside it. A section or plot for
+// which the files have no figures stays as it is.
 func publish(args []string) error {
 	if len(args) < 2 {
 		return errors.New("usage: bench publish PAGE.md REPORT.json [REPORT.json ...]")
@@ -75,6 +76,7 @@ func publish(args []string) error {
 	}
 	for name, write := range map[string]func(io.Writer){
 		"comparison": func(to io.Writer) { writeFigures(to, results, comparedFigures) },
+		"recovery":   func(to io.Writer) { writeFigures(to, results, recoveryFigures) },
 		"growth":     func(to io.Writer) { writeFigures(to, results, growthFigures) },
 		"callers":    func(to io.Writer) { writeFigures(to, results, manyCallersFigures) },
 		"released":   func(to io.Writer) { writeReleased(to, released) },
@@ -127,6 +129,9 @@ func replaceSection(page []byte, name string, write func(io.Writer)) ([]byte, er
 	}
 	var section bytes.Buffer
 	write(&section)
+	if section.Len() == 0 {
+		return page, nil
+	}
 	return slices.Concat(before, begin, section.Bytes(), end, after), nil
 }
 
@@ -154,7 +159,9 @@ func writeFigures(to io.Writer, results []storeResults, figures []figureRef) {
 			}
 		}
 	}
-	writeTable(to, heads, lines)
+	if len(lines) > 0 {
+		writeTable(to, heads, lines)
+	}
 }
 
 // writeReleased writes a line for each store. A cell has the figure before the first
@@ -172,5 +179,7 @@ func writeReleased(to io.Writer, list []releasedSummary) {
 		}
 		lines = append(lines, cells)
 	}
-	writeTable(to, append([]string{"Store", "Keys"}, releasedFigures...), lines)
+	if len(lines) > 0 {
+		writeTable(to, append([]string{"Store", "Keys"}, releasedFigures...), lines)
+	}
 }

@@ -27,7 +27,7 @@ func TestPublish(t *testing.T) {
 	released := releasedReport{[]releasedSummary{{"redis", 7, cells("1"), cells("9"), cells("2")}}}
 	var sections strings.Builder
 	sections.WriteString("kept\n")
-	for _, name := range []string{"comparison", "callers", "growth", "released"} {
+	for _, name := range []string{"comparison", "recovery", "callers", "growth", "released"} {
 		sections.WriteString("<!-- " + name + " -->\nold\n<!-- /" + name + " -->")
 	}
 	err := errors.Join(writeJSON(file, &r), writeJSON(raftFile, &raft), writeJSON(releasedFile, &released),
@@ -39,6 +39,7 @@ func TestPublish(t *testing.T) {
 		"page.md": {
 			"kept\n<!-- comparison -->\n| Store |", "| dlm-etcd | - | - | 100 |", "| dlm-json | - | - | 50 |",
 			"| three | dlm-raft-x16 | 900 | 10 | 20 |\n<!-- /callers -->", "| redis | 7 | 1 → 9 → 2 | - |",
+			"<!-- growth -->\nold\n<!-- /growth -->",
 		},
 		"images/bench-w2.svg": {"etcd &lt;3&gt;", `width="420"`, `width="210"`},
 	} {

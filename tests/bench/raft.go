@@ -12,8 +12,12 @@ import (
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
-// serverVariable names the environment variable with the path of a dlm binary.
-const serverVariable = "DLM_BENCH_SERVER"
+// These environment variables have the path of a dlm binary. The second starts another
+// cluster, for the rows of -before.
+const (
+	serverVariable       = "DLM_BENCH_SERVER"
+	serverBeforeVariable = "DLM_BENCH_SERVER_BEFORE"
+)
 
 // The store "raft" compares three "dlm serve" nodes with three etcd members.
 // Both sync to disk. Each list of servers starts with its leader.
@@ -68,16 +72,27 @@ func newRemoteManager(ctx context.Context, cfg openConfig) (*dlm.Manager, error)
 }
 
 func startRaftAndEtcd(tb servers.TB) map[string][]server {
-	raft := servers.StartDLMCluster(tb, 3, servers.DLMConfig{Program: os.Getenv(serverVariable)})
+	groups := map[string][]server{"raft": startRaft(tb, os.Getenv(serverVariable))}
+	if program := os.Getenv(serverBeforeVariable); program != "" {
+		groups["raft"+beforeSuffix] = startRaft(tb, program)
+	}
 	etcd := servers.StartEtcdCluster(tb, 3, &servers.EtcdConfig{Sync: true})
-	raftLeader, etcdLeader := servers.DLMLeader(tb, raft), slices.Index(etcd, servers.EtcdLeader(tb, etcd))
-	groups := make(map[string][]server)
-	for i := range 3 {
-		r, e := raft[(raftLeader+i)%3], etcd[(etcdLeader+i)%3]
-		groups["raft"] = append(groups["raft"], server{r.Addr(), r.Pid()})
-		groups["etcd"] = append(groups["etcd"], server{e.Addr(), e.Pid()})
+	leader := slices.Index(etcd, servers.EtcdLeader(tb, etcd))
+	for i := range etcd {
+		member := etcd[(leader+i)%len(etcd)]
+		groups["etcd"] = append(groups["etcd"], server{member.Addr(), member.Pid()})
 	}
 	return groups
+}
+
+func startRaft(tb servers.TB, program string) (list []server) {
+	nodes := servers.StartDLMCluster(tb, 3, servers.DLMConfig{Program: program})
+	leader := servers.DLMLeader(tb, nodes)
+	for i := range nodes {
+		node := nodes[(leader+i)%len(nodes)]
+		list = append(list, server{node.Addr(), node.Pid()})
+	}
+	return list
 }
 
 func flushCluster(ctx context.Context, list []server) (err error) {
