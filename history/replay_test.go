@@ -2,6 +2,7 @@ package history_test
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/go-dlm/dlm/history"
@@ -181,4 +182,43 @@ func TestRestartedProcessTakesOverAHold(t *testing.T) {
 			time.Sleep(time.Hour)
 		}
 	})
+}
+
+// Only a recorder whose log can repeat its records may keep them for longer.
+func TestBusyRecorderOfLogWritesLessOften(t *testing.T) {
+	for name, c := range map[string]struct {
+		opts       *history.Options
+		perTick    int // the rate is one hold a second
+		wantWrites int64
+	}{
+		"a log, above the rate":  {node, 2, 4},
+		"a log, within the rate": {node, 0, 16},
+		"no log, above the rate": {nil, 2, 16},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(r *rig) {
+				var log replicatedLog
+				rec := r.recorder(c.opts)
+				rec.apply(log.append(shortHolds(0, burst)...))
+				token := burst
+				load := func(d time.Duration) {
+					const tick = 100 * time.Millisecond
+					for range d / tick {
+						holds := append(shortHolds(token, token+c.perTick), ended(hold("lost", token), history.Expired))
+						rec.apply(log.append(holds...))
+						token += c.perTick + 1
+						time.Sleep(tick)
+					}
+					synctest.Wait()
+				}
+				time.Sleep(10 * time.Millisecond) // so that no entry coincides with a write
+				load(2 * time.Second)
+				before := rec.writes.Load()
+				load(4 * time.Second)
+				if writes := rec.writes.Load() - before; writes != c.wantWrites {
+					t.Errorf("%d writes in 4s, want %d", writes, c.wantWrites)
+				}
+			})
+		})
+	}
 }

@@ -10,6 +10,9 @@ import (
 const (
 	// writePause is the least time between two writes that nobody waits for.
 	writePause = 250 * time.Millisecond
+	// busyPause replaces it while the recorder of a log counts holds. Fewer and larger
+	// transactions take less CPU time, and a crash loses nothing more, because the log is replayed.
+	busyPause = time.Second
 	// maxRetryPause bounds the pause after a failure.
 	maxRetryPause = 5 * time.Second
 	// stepTimeout bounds one call to the journal.
@@ -32,6 +35,8 @@ type sender struct {
 	wroteAt   time.Time
 	aliveAt   time.Time // of a service's last sign of life
 	pruning   bool
+	counted   int64 // buffer.counted at takenAt
+	busy      bool  // busyPause applies
 	// incomplete is set if the journal was replaced, and lacks open holds that are not tracked.
 	incomplete bool
 }
@@ -90,7 +95,11 @@ func (s *sender) loop(ctx context.Context) {
 
 // rest waits until the next write is due.
 func (s *sender) rest(ctx context.Context) {
-	if s.await(ctx, nil, writePause) {
+	pause := writePause
+	if s.busy {
+		pause = busyPause
+	}
+	if s.await(ctx, nil, pause) {
 		return
 	}
 	s.r.mu.Lock()
@@ -215,6 +224,8 @@ func (s *sender) take(closing, flushing bool) {
 	}
 	last := Batch{Gaps: r.buf.gaps.take()}
 	s.heartbeat = s.heartbeatInterval()
+	s.busy = r.writer.Durable && position.Index > 0 && r.buf.counted > s.counted
+	s.counted = r.buf.counted
 	r.sending = len(ends) + len(starts)
 	r.mu.Unlock()
 
