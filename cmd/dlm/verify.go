@@ -26,8 +26,8 @@ const (
 const verifyHelp = `Run a lock workload on the store and check its history for two holders, falling
 tokens, stale writes, leftovers and failure to recover.
 
-Client processes contend for a few keys under a random prefix. verify touches no
-other keys and injects no faults: run it during your own failover drill.
+Client processes contend for a few locks, a pool and shards under a random prefix.
+verify touches no other keys and injects no faults: run it during a failover drill.
 Ctrl-C ends the run early, releases the locks and prints the verdict.
 
 The exit code is 0 for a pass, 80 for a violation and 81 for an unknown result.`

@@ -75,6 +75,7 @@ func (a *app) startWorkload(ctx context.Context, cfg verify.Config) (*verify.Run
 		return nil, nil, err
 	}
 	cfg.Store, cfg.Seed, cfg.URL = store.String(), uint64(mathrand.Uint32()), func(int) string { return url }
+	cfg.Sharing = true
 	cfg.RecoveryLimit = max(verify.DefaultRecoveryLimit, 4*cfg.TTL)
 	ctx, cancel := context.WithTimeout(ctx, a.connectTimeout+failoverAllowance)
 	defer cancel()

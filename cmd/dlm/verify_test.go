@@ -33,7 +33,7 @@ func TestVerifyOnDefaultStore(t *testing.T) {
 	if out := p.stdout.String(); !strings.Contains(out, "PASS: sqlite at "+dir) || out != ok(t, "", "verify", "--check", history) {
 		t.Errorf("want a pass, and the same verdict from the saved history:\n%s", out)
 	}
-	if page := fileText(t, report); !strings.Contains(page, ">semaphore</text>") {
+	if page := fileText(t, report); !strings.Contains(page, ">semaphore</text>") || !strings.Contains(page, ">group/shards/3</text>") {
 		t.Errorf("the report has no timeline:\n%s", page)
 	}
 	var verdict verdictJSON

@@ -15,6 +15,8 @@ const (
 	KindRead   Kind = "read"
 	KindPermit Kind = "permit"
 	KindLeader Kind = "leader"
+	KindItem   Kind = "item"  // of a pool; see [SharingClient]
+	KindShard  Kind = "shard" // likewise
 )
 
 // semaphoreCapacity is the number of permits of a key.

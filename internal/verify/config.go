@@ -52,6 +52,8 @@ type Config struct {
 	ProbeDeadline time.Duration
 	// RecoveryLimit bounds the recovery after a fault, and the expiry of leftovers.
 	RecoveryLimit time.Duration
+	// Sharing adds a pool and a shard group to the workload of each [SharingClient].
+	Sharing bool
 }
 
 func (c *Config) header() (Header, error) {
@@ -73,5 +75,6 @@ func (c *Config) header() (Header, error) {
 		ProbeRate:     cmp.Or(c.ProbeRate, defaultProbeRate),
 		ProbeDeadline: cmp.Or(c.ProbeDeadline, defaultProbeDeadline),
 		RecoveryLimit: cmp.Or(c.RecoveryLimit, DefaultRecoveryLimit),
+		Sharing:       c.Sharing,
 	}, nil
 }

@@ -2,9 +2,10 @@
 // checks the history against docs/GUARANTEES.md.
 //
 // A coordinator ([Start]) runs several clients, normally as processes of the same
-// program ([ServeIfClient]). They contend for locks, permits, a read-write lock and
-// leadership, and write to a fenced register in the coordinator. They also probe
-// free keys at a fixed rate to measure availability. The caller injects the faults.
+// program ([ServeIfClient]). They contend for locks, permits, a read-write lock,
+// leadership, a pool's items and shards, and write to a fenced register in the
+// coordinator. They also probe free keys at a fixed rate to measure availability. The
+// caller injects the faults.
 //
 // All clients run on one machine and timestamp events with its monotonic clock.
 // A client writes an event to its pipe before it acts on it, so a killed client has

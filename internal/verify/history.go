@@ -36,7 +36,7 @@ const (
 const (
 	eventConnect EventType = "connect" // a failed attempt: Text
 	eventReady   EventType = "ready"   // Features, Keys
-	eventCall    EventType = "call"    // Key, Kind, NoWait
+	eventCall    EventType = "call"    // Key, Kind, NoWait; a repetition replaces a pool's key by its item's
 	eventFail    EventType = "fail"    // Outcome, Canceled, Text
 	eventGrant   EventType = "grant"   // Key, Kind, Token, Until; outcomeLost if it had already ended
 	eventValid   EventType = "valid"   // still held at At: Key, Until
@@ -105,6 +105,7 @@ type Header struct {
 	ProbeRate     float64       `json:"probe_rate"`
 	ProbeDeadline time.Duration `json:"probe_deadline"`
 	RecoveryLimit time.Duration `json:"recovery_limit"`
+	Sharing       bool          `json:"sharing,omitempty"`
 }
 
 // History lists a run's events in the order in which the coordinator received them.

@@ -20,15 +20,37 @@ type holder struct {
 
 // acquire records an acquisition. It returns nil if there was no grant.
 func (a *agent) acquire(ctx context.Context, req Request) *holder {
+	if req.Kind == KindItem {
+		return a.acquireItem(ctx, req)
+	}
+	h, _ := a.call(req)
+	lock, err := a.client.Acquire(ctx, a.qualify(req))
+	return h.returned(ctx, lock, err)
+}
+
+// call records the start of an acquisition.
+func (a *agent) call(req Request) (*holder, Event) {
 	h := &holder{agent: a, id: a.lastID.Add(1), key: req.Key, kind: req.Kind}
-	a.emit(Event{At: a.now(), Type: eventCall, ID: h.id, Key: req.Key, Kind: req.Kind, NoWait: req.NoWait})
+	call := Event{At: a.now(), Type: eventCall, ID: h.id, Key: req.Key, Kind: req.Kind, NoWait: req.NoWait}
+	a.emit(call)
+	return h, call
+}
+
+// qualify adds the run's prefix and TTL to a request.
+func (a *agent) qualify(req Request) Request {
 	req.Key, req.TTL = a.Header.Prefix+req.Key, a.Header.TTL
-	var err error
-	if h.lock, err = a.client.Acquire(ctx, req); err != nil {
+	return req
+}
+
+// returned records the result of an acquisition. It returns nil after an error.
+func (h *holder) returned(ctx context.Context, lock Lock, err error) *holder {
+	a := h.agent
+	if err != nil {
 		canceled := ctx.Err() == context.Canceled
 		a.emit(Event{At: a.now(), Type: eventFail, ID: h.id, Canceled: canceled, Outcome: outcomeOf(err), Text: a.describe(err)})
 		return nil
 	}
+	h.lock = lock
 	grant := h.observe(eventGrant)
 	grant.Kind, grant.Token = h.kind, h.lock.Token()
 	h.used = grant.Outcome == outcomeOK

@@ -78,7 +78,7 @@ func simulate(t *testing.T, plant func(*link) driver.Backend, conclusive func(*R
 	synctest.Test(t, func(t *testing.T) {
 		store, links := memlock.NewStore(), make([]link, DefaultClients)
 		var restarts atomic.Int64
-		run, err := Start(t.Context(), Config{Store: "memory", TTL: simulatedTTL, Open: func(_ context.Context, target Target) (Client, error) {
+		run, err := Start(t.Context(), Config{Store: "memory", TTL: simulatedTTL, Sharing: true, Open: func(_ context.Context, target Target) (Client, error) {
 			backend, err := memlock.New(store, &memlock.Options{LivenessWindow: 4 * time.Second})
 			if err != nil {
 				return nil, err
@@ -142,7 +142,7 @@ func uncovered(r *Result) []string {
 		covered["canceled call"] = covered["canceled call"] || a.canceled && a.returned < r.Duration
 		covered["renewed"] = covered["renewed"] || a.used && a.ended && a.validTo-a.returned > simulatedTTL
 	}
-	wanted := []string{"lock", "read", "permit", "leader", "probe", "canceled call", "renewed", "ten losses", "unknown", "rejected"}
+	wanted := []string{"lock", "read", "permit", "leader", "item", "shard", "probe", "canceled call", "renewed", "ten losses", "unknown", "rejected"}
 	return slices.DeleteFunc(wanted, func(name string) bool { return covered[name] })
 }
 

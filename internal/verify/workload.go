@@ -14,6 +14,8 @@ type role struct {
 	key   string
 	kinds []Kind // each acquisition picks one
 	long  bool   // holds need renewals and span faults
+	// holds lists the keys that show that the role works, if that is not key.
+	holds []string
 }
 
 func rolesFor(f Features) []role {
@@ -43,9 +45,15 @@ func rolesFor(f Features) []role {
 func (a *agent) startLoad(ctx context.Context) (stop func()) {
 	features := a.client.Features()
 	roles := rolesFor(features)
+	if _, ok := a.client.(SharingClient); ok && a.Header.Sharing {
+		roles = append(roles, sharingRoles(features)...)
+	}
 	var keys []string
 	for _, r := range roles {
-		keys = append(keys, r.key)
+		if r.holds == nil {
+			keys = append(keys, r.key)
+		}
+		keys = append(keys, r.holds...)
 	}
 	a.emit(Event{At: a.now(), Type: eventReady, Features: &features, Keys: slices.Compact(keys)})
 
@@ -77,6 +85,10 @@ type worker struct {
 }
 
 func (w *worker) run(ctx context.Context) {
+	if w.kinds[0] == KindShard {
+		w.shareShards(ctx)
+		return
+	}
 	sleep(ctx, w.between(0, 0.5, w.period))
 	for ctx.Err() == nil {
 		next := time.Now().Add(w.between(0.5, 1.5, w.period))

@@ -96,7 +96,7 @@ func (r run) start(ctx context.Context, env *deploy.Env) (fault.Target, error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	target.Workload, err = verify.Start(ctx, verify.Config{
-		Store: r.Store, Seed: r.Seed, Clients: fault.Clients, TTL: deploy.TTL, Rate: rate, ProbeRate: probeRate,
+		Store: r.Store, Seed: r.Seed, Clients: fault.Clients, TTL: deploy.TTL, Rate: rate, ProbeRate: probeRate, Sharing: true,
 		URL: func(client int) string { return urls[client%len(urls)] },
 		Command: func(client int) *exec.Cmd {
 			return target.Command(r.store.Language(client), fault.ClientHost(client))

@@ -11,6 +11,14 @@ var shardMutants = []mutant{
 		test: "^TestShardMoveWaitsUpToTheDrainTimeout$",
 	},
 	{
+		name: "verify/shard-moves-during-its-drain",
+		file: "shards_work.go",
+		old:  "time.NewTimer(w.g.cfg.DrainTimeout)",
+		new:  "time.NewTimer(2 * time.Nanosecond)",
+		pkg:  "./internal/verify",
+		test: "^TestCorrectBackendPasses$",
+	},
+	{
 		name: "shards/function-runs-twice",
 		file: "shards_work.go",
 		old:  "if earlier != nil {",
