@@ -38,6 +38,7 @@
 // The subcommand "scale" measures a Raft cluster with many clients and locks.
 // The subcommand "overload" measures pairs against callers, beside a process that holds locks.
 // The subcommand "election" measures leader election on Kubernetes, beside client-go's.
+// The subcommand "shards" measures a shard group while workers join, leave and crash.
 //
 // Each measurement runs in a process of its own, so that memory, goroutines
 // and connections of one row do not reach the figures of another. In every
@@ -249,6 +250,9 @@ func parent(ctx context.Context, args []string, tb servers.TB, stdout, stderr io
 	}
 	if len(args) > 0 && args[0] == electionCommand {
 		return measureElections(ctx, args[1:], tb, stdout, stderr)
+	}
+	if len(args) > 0 && args[0] == shardsCommand {
+		return measureShards(ctx, args[1:], tb, stdout, stderr)
 	}
 	if len(args) > 0 && args[0] == overloadCommand {
 		return measureOverload(ctx, args[1:], stdout, stderr)
