@@ -137,12 +137,20 @@ func uncovered(r *Result) []string {
 	for _, e := range r.timeline.history {
 		covered[string(e.Outcome)] = true
 	}
+	moves := 0
 	for _, a := range r.timeline.calls {
+		if a.kind == KindShard && a.ended && a.loss == outcomeOK && a.validTo < r.Duration {
+			moves++
+		}
+		covered["five moves of shards"] = moves >= 5
 		covered[string(a.kind)] = covered[string(a.kind)] || a.used
 		covered["canceled call"] = covered["canceled call"] || a.canceled && a.returned < r.Duration
 		covered["renewed"] = covered["renewed"] || a.used && a.ended && a.validTo-a.returned > simulatedTTL
 	}
-	wanted := []string{"lock", "read", "permit", "leader", "item", "shard", "probe", "canceled call", "renewed", "ten losses", "unknown", "rejected"}
+	wanted := []string{
+		"lock", "read", "permit", "leader", "item", "shard", "probe", "canceled call", "renewed", "ten losses", "unknown", "rejected",
+		"five moves of shards",
+	}
 	return slices.DeleteFunc(wanted, func(name string) bool { return covered[name] })
 }
 

@@ -78,7 +78,8 @@ func (w *worker) takePart(ctx context.Context, d time.Duration) {
 func (h *holder) workOnShard(ctx context.Context, drain time.Duration) {
 	h.use(ctx, dlm.MaxTTL)
 	<-ctx.Done()
-	if h.used && sleep(h.lock.Context(), drain) {
+	if h.used {
+		time.Sleep(drain)
 		h.write()
 	}
 	h.agent.emit(h.observe(eventEnd))
