@@ -48,8 +48,8 @@ func (a *agent) acquireItem(ctx context.Context, req Request) *holder {
 // shareShards joins the shard group and leaves it again and again.
 func (w *worker) shareShards(ctx context.Context) {
 	for ctx.Err() == nil {
-		// A membership can acquire every shard, and must keep to the rate of one role.
-		w.takePart(ctx, max(w.between(1, 2, w.Header.TTL), w.between(1, 2, shardCount*w.period)))
+		// A join and a leave move a few shards, which must keep to the rate of one role.
+		w.takePart(ctx, w.between(1, 2, max(w.Header.TTL, 2*w.period)))
 		sleep(ctx, w.between(0, 0.25, w.Header.TTL))
 	}
 }
