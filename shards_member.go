@@ -28,9 +28,9 @@ type shardMember struct {
 	leave   context.CancelFunc // ends staying
 	wg      sync.WaitGroup     // the tasks
 
-	// searched lists the members among which a search of all shards has found no orphan.
-	// Only the polling goroutine uses it.
-	searched []shard.Name
+	// lastHolders has each shard's holder at the member's last read of it, if any. It says
+	// where to look first. Only the polling goroutine uses it.
+	lastHolders []shard.Name
 
 	mu       sync.Mutex
 	tasks    map[int]*shardTask
@@ -48,7 +48,7 @@ type shardTask struct {
 }
 
 func newShardMember(ctx context.Context, g *ShardGroup, name shard.Name, lock *Lock, work *shardWork) *shardMember {
-	s := &shardMember{g: g, name: name, lock: lock, work: work, tasks: make(map[int]*shardTask)}
+	s := &shardMember{g: g, name: name, lock: lock, work: work, lastHolders: make([]shard.Name, g.shards), tasks: make(map[int]*shardTask)}
 	s.ctx = lock.Context(context.WithoutCancel(ctx))
 	s.staying, s.leave = context.WithCancel(s.ctx)
 	return s

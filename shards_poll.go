@@ -42,7 +42,7 @@ func (s *shardMember) readMembers(ctx context.Context) (members []shard.Name, ok
 func (s *shardMember) balance(ctx context.Context, members []shard.Name) (asked bool) {
 	view, ending := s.view(members)
 	steps := s.step(view)
-	if steps.Done || s.searchedBefore(view, members) {
+	if steps.Done {
 		return false
 	}
 	unread := s.readingOrder(view, ending)
@@ -51,23 +51,16 @@ func (s *shardMember) balance(ctx context.Context, members []shard.Name) (asked 
 		batch = min(batch, len(unread))
 		states, failed := s.readShards(ctx, unread[:batch], view.Quotas)
 		unread, failures = unread[batch:], failures+failed
+		for _, state := range states {
+			s.lastHolders[state.Shard] = state.Holder
+		}
 		view.Seen = append(view.Seen, states...)
 		view.Complete = len(unread) == 0 && failures == 0
 		steps = s.step(view)
 		asked = asked || len(steps.Take) > 0
 		batch = min(max(len(view.Seen), maxReads), maxShardBatch)
 	}
-	s.searched = nil
-	if view.Complete && !asked && len(ending) == 0 {
-		s.searched = members
-	}
 	return asked
-}
-
-// searchedBefore reports whether a patient member can save itself another search for
-// orphans. They appear when the members change, and it has found none since.
-func (s *shardMember) searchedBefore(view *shard.View, members []shard.Name) bool {
-	return view.Patient && view.Room() > 0 && len(view.Waiting) == 0 && slices.Equal(members, s.searched)
 }
 
 // view returns what the member knows without reading a shard, and the shards whose tasks are ending.
@@ -99,9 +92,22 @@ func (s *shardMember) readingOrder(view *shard.View, ending map[int]bool) []int 
 		slices.Reverse(order) // the plan gives up the highest
 		return order
 	}
+	order := slices.Collect(maps.Keys(view.Waiting))
+	var settled []int // last seen with another member that stays, so probably no orphans
 	// Each member searches in another order, so that few ask for the same shard.
-	others := slices.DeleteFunc(rand.Perm(s.g.shards), func(i int) bool { return view.Held[i] || view.Waiting[i] || ending[i] })
-	return append(slices.Collect(maps.Keys(view.Waiting)), others...)
+	for _, i := range rand.Perm(s.g.shards) {
+		switch holder := s.lastHolders[i]; {
+		case view.Held[i] || view.Waiting[i] || ending[i]:
+		case holder != s.name && view.Quotas.Has(holder):
+			settled = append(settled, i)
+		default:
+			order = append(order, i)
+		}
+	}
+	if view.Patient {
+		return order // it takes only orphans, and reads the rest when its delay is over
+	}
+	return append(order, settled...)
 }
 
 // readShards returns the states of the shards that it could read, and the number of the others.

@@ -140,6 +140,23 @@ func TestShardRequestsGrowWithTheSum(t *testing.T) {
 	})
 }
 
+// A new member remembers who holds what, and reads only the shards of the member that it replaces.
+func TestShardReplacementReadsLittle(t *testing.T) {
+	withFleet(t, 64, func(t *testing.T, f *fleet) {
+		f.join(8)
+		f.settle()
+		f.join(1)
+		time.Sleep(shardPoll)
+		newest := f.members[8]
+		before := newest.Calls(drivertest.OpInspect)
+		<-f.leave(0).done
+		// Up to three polls, each of which reads the members and those eight shards.
+		if got := newest.Calls(drivertest.OpInspect) - before; got > 3*(1+8) {
+			t.Errorf("%d reads, want at most %d", got, 3*(1+8))
+		}
+	})
+}
+
 func TestShardMoveWaitsUpToTheDrainTimeout(t *testing.T) {
 	withFleet(t, 1, func(t *testing.T, f *fleet) {
 		asked, finish := make(chan time.Time, 1), make(chan struct{})

@@ -25,8 +25,8 @@ func Divide(shards int, members []Name) Quotas {
 	return quotas
 }
 
-// has reports whether name is a staying member. Its quota can still be zero.
-func (q Quotas) has(name Name) bool {
+// Has reports whether name is a staying member. Its quota can still be zero.
+func (q Quotas) Has(name Name) bool {
 	_, ok := q[name]
 	return ok
 }
@@ -46,7 +46,7 @@ func ReadState(shard int, info *driver.KeyInfo, quotas Quotas) State {
 		s.Holder = NameOf(info.Holders[0].Owner)
 	}
 	for _, w := range info.Waiters {
-		if name := NameOf(w.Owner); quotas.has(name) {
+		if name := NameOf(w.Owner); quotas.Has(name) {
 			s.Successor = name
 			break
 		}
@@ -181,7 +181,7 @@ func (v *View) available(spare map[int]bool) []State {
 		own := s.Holder == v.Self || v.Held[s.Shard] || v.Waiting[s.Shard]
 		switch {
 		case own || !spare[s.Shard] || s.Successor != "":
-		case !v.Quotas.has(s.Holder):
+		case !v.Quotas.Has(s.Holder):
 			orphans = append(orphans, s)
 		case !v.Patient:
 			surplus = append(surplus, s)
