@@ -49,6 +49,12 @@ type Options struct {
 	// TokenOffset is added to the store's fencing tokens, so that they continue above those
 	// of an earlier store. From 0 to 9e15; see [driver.Properties.TokenOffset].
 	TokenOffset int64
+	// Direct makes calls faster when they come one after another. The backend then opens one
+	// connection of its own, with the client's dialer and credentials. Requests on it bypass
+	// the client's hooks, its Limiter and any wrapper, so do not set it if one of those changes
+	// or redirects commands. It needs a single-server client, and excludes Replicas and
+	// SafeFailover.
+	Direct bool
 }
 
 const (
@@ -80,6 +86,9 @@ func (o *Options) withDefaults() (Options, error) {
 	} else if opts.MaxTTL != 0 {
 		return opts, server.Package.Invalidf("Options.MaxTTL needs Options.SafeFailover")
 	}
+	if opts.Direct && opts.Replicas > 0 {
+		return opts, server.Package.Invalidf("Options.Direct cannot be combined with Options.Replicas or Options.SafeFailover")
+	}
 	if opts.KeepTokens != 0 {
 		if err := checkDurations("Options", durationField{"KeepTokens", &opts.KeepTokens, 0, time.Minute, 366 * 24 * time.Hour}); err != nil {
 			return opts, err
@@ -95,7 +104,7 @@ func (o *Options) connConfig() server.Config {
 	// The pause has a margin for clock rates.
 	return server.Config{
 		Prefix: o.Prefix, Replicas: o.Replicas, ReplicaTimeout: o.ReplicaTimeout,
-		Pause: o.MaxTTL + o.MaxTTL/50, MarkerScript: markerScript,
+		Pause: o.MaxTTL + o.MaxTTL/50, MarkerScript: markerScript, Direct: o.Direct,
 	}
 }
 

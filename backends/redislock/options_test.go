@@ -62,6 +62,8 @@ func TestOptionsOutOfBounds(t *testing.T) {
 		{"many replicas", redislock.Options{Replicas: 17}, "Options.Replicas"},
 		{"longest TTL without safe failover", redislock.Options{MaxTTL: time.Minute}, "Options.MaxTTL"},
 		{"short longest TTL", redislock.Options{SafeFailover: true, MaxTTL: time.Second - 1}, "Options.MaxTTL"},
+		{"direct with replicas", redislock.Options{Direct: true, Replicas: 1}, "Options.Direct"},
+		{"direct with safe failover", redislock.Options{Direct: true, SafeFailover: true}, "Options.Direct"},
 		{"short acknowledgement", redislock.Options{ReplicaTimeout: 1}, "Options.ReplicaTimeout"},
 		{"long acknowledgement", redislock.Options{ReplicaTimeout: time.Hour}, "Options.ReplicaTimeout"},
 	} {
@@ -88,5 +90,10 @@ func TestClientsThatDoNotDo(t *testing.T) {
 	defer ring.Close()
 	if _, err := redislock.New(ring, nil); !errors.Is(err, errors.ErrUnsupported) {
 		t.Errorf("ring: %v", err)
+	}
+	cluster := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{"127.0.0.1:1"}})
+	defer cluster.Close()
+	if _, err := redislock.New(cluster, &redislock.Options{Direct: true}); !errors.Is(err, driver.ErrInvalid) {
+		t.Errorf("direct with a cluster: %v", err)
 	}
 }

@@ -110,6 +110,10 @@ func (r *redisURL) takeOptions() {
 		r.opts.ReplicaTimeout = r.Duration("replica_timeout", time.Millisecond, time.Minute)
 		r.takeFailover()
 	}
+	r.opts.Direct = r.Bool("direct")
+	if r.opts.Direct && (r.topology != "" && r.topology != "unix" || r.opts.Replicas > 0 || r.opts.SafeFailover) {
+		r.Failf("parameter direct needs a single server, without replicas or failover")
+	}
 }
 
 func (r *redisURL) takeFailover() {

@@ -64,3 +64,17 @@ func TestURLFailover(t *testing.T) {
 		return fmt.Sprint(r.opts.SafeFailover, r.opts.MaxTTL)
 	})
 }
+
+func TestURLDirect(t *testing.T) {
+	urltest.Table(t, map[string]string{
+		"redis://h":                           "false",
+		"redis://h?direct=true":               "true",
+		"unix:///x/r?direct=true":             "true",
+		"redis://h?direct=yes":                "error: true or false",
+		"redis://h?direct=true&replicas=1":    "error: single server",
+		"redis://h?direct=true&failover=safe": "error: single server",
+		"redis+sentinel://a/m?direct=true":    "error: single server",
+		"redis+cluster://a,b?direct=true":     "error: single server",
+		"redis+quorum://a,b,c?direct=true":    "error: single server",
+	}, func(u *storeurl.URL) string { return fmt.Sprint(newRedisURL(u).opts.Direct) })
+}

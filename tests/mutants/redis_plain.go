@@ -5,7 +5,7 @@ const (
 	releasePlainFile = "backends/redislock/lua/release_plain.lua"
 )
 
-// redisPlainMutants are bugs in the scripts that serve a batch of Redis locks.
+// redisPlainMutants are bugs in the scripts that serve a batch of Redis locks, and in direct calls.
 var redisPlainMutants = []mutant{
 	{
 		name: "redis/plain-grants-twice-in-a-batch",
@@ -48,5 +48,19 @@ var redisPlainMutants = []mutant{
 		old:  "if paused or ",
 		new:  "if ",
 		pkg:  "./tests/redislock", test: "^TestPlainInReplicatedGroup$",
+	},
+	{
+		name: "redis/direct-locks-in-another-database",
+		file: "backends/redislock/internal/server/direct_conn.go",
+		old:  "DB: o.DB, ",
+		new:  "",
+		pkg:  "./tests/redislock", test: "^TestDirectCalls$",
+	},
+	{
+		name: "redis/direct-request-is-not-cancelled",
+		file: "backends/redislock/internal/server/direct.go",
+		old:  "r.claimed.Store(true)",
+		new:  "",
+		pkg:  "./tests/redislock", test: "^TestDirectLateRequest$",
 	},
 }
