@@ -91,6 +91,27 @@ func lasting(d time.Duration, result error) func(context.Context) error {
 	}
 }
 
+// A renewal that the runner had given up on reaches the store after the run has finished.
+func TestTakeoverAfterADelayedRenewal(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		store := memlock.NewStore()
+		var backend driver.Backend
+		runner := openVia(t, store, nil, func(b driver.Backend) driver.Backend {
+			backend = b
+			return b
+		})
+		first := startTick(t, runner.Manager, nil, lasting(time.Second, nil))
+		first.wantRun(t)
+		late := []driver.Renewal{{Lease: driver.Lease{Key: tickKey, Owner: first.lock.Value, Token: first.lock.Token, TTL: tickTTL}}}
+		backend.Extend(t.Context(), late)
+		if late[0].Err != nil {
+			t.Fatal(late[0].Err)
+		}
+		time.Sleep(tickWindow / 2)
+		startTick(t, open(t, store, nil).Manager, nil, lasting(0, nil)).wantSkipped(t)
+	})
+}
+
 func TestTakeoverConfig(t *testing.T) {
 	t.Parallel()
 	store := memlock.NewStore()

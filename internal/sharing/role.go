@@ -75,6 +75,9 @@ const (
 	Finished
 )
 
+// maxRounding is by how much a store can round a lease's remaining time up.
+const maxRounding = time.Second
+
 // TickState returns the state of the tick whose key has this holder.
 func TickState(holder driver.HolderInfo) Tick {
 	_, r := parseOwner(holder.Owner)
@@ -82,6 +85,9 @@ func TickState(holder driver.HolderInfo) Tick {
 	case r.name != "run" && r.name != "takeover":
 		return Claimed
 	case holder.TTL >= time.Duration(r.number)*time.Second:
+		return Finished
+	case holder.Remaining > holder.TTL+maxRounding:
+		// A renewal that arrives after the extension leaves the expiry, but some stores record its TTL.
 		return Finished
 	}
 	return Running

@@ -11,6 +11,14 @@ var sharingMutants = []mutant{
 		test: "^TestTakeoverBesideOnce$",
 	},
 	{
+		name: "sharing/delayed-renewal-hides-the-mark",
+		file: "internal/sharing/role.go",
+		old:  "holder.Remaining > holder.TTL+maxRounding",
+		new:  "false",
+		pkg:  ".",
+		test: "^TestTakeoverAfterADelayedRenewal$",
+	},
+	{
 		name: "takeover/lost-mark-is-not-repeated",
 		file: "takeover.go",
 		old:  "failures := 1; err != nil &&",
