@@ -23,4 +23,11 @@ var shortcutMutants = []mutant{
 		new:  "",
 		pkg:  "./driver/cas", test: "^TestTokensRiseAfterLostRaceForTheFloor$",
 	},
+	{
+		name: "shortcuts/recorder-without-log-writes-late",
+		file: "history/sender.go",
+		old:  "s.busy = r.writer.Durable && position.Index > 0 && ",
+		new:  "s.busy = ",
+		pkg:  "./history", test: "^TestBusyRecorderOfLogWritesLessOften$",
+	},
 }
