@@ -89,13 +89,12 @@ func (s *shardMember) stay() {
 		if s.staying.Err() != nil {
 			return
 		}
-		asked := false
+		again := false
 		if members, ok := s.readMembers(s.staying); ok {
-			asked = s.balance(s.staying, members)
+			again = s.balance(s.staying, members)
 		}
-		// Another member may have asked for the same shard, so look again soon.
 		pause = cfg.PollInterval
-		if asked && !s.isFailing() {
+		if again && !s.isFailing() {
 			pause = cfg.quickPoll()
 		}
 	}

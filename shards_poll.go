@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/go-dlm/dlm/internal/shard"
 )
@@ -36,10 +37,11 @@ func (s *shardMember) readMembers(ctx context.Context) (members []shard.Name, ok
 	return roster.Staying(g.shards), admission == shard.Admitted
 }
 
-// balance moves the member towards its quota, and reports whether it has asked for a shard.
+// balance moves the member towards its quota, and reports whether to poll again soon.
 // It reads shards in growing batches, and only until the plan is done. So a member at its
 // quota reads none, and one that needs a few of many orphans finds them soon.
-func (s *shardMember) balance(ctx context.Context, members []shard.Name) (asked bool) {
+func (s *shardMember) balance(ctx context.Context, members []shard.Name) (again bool) {
+	began := time.Now()
 	view, ending := s.view(members)
 	steps := s.step(view)
 	if steps.Done {
@@ -57,10 +59,15 @@ func (s *shardMember) balance(ctx context.Context, members []shard.Name) (asked 
 		view.Seen = append(view.Seen, states...)
 		view.Complete = len(unread) == 0 && failures == 0
 		steps = s.step(view)
-		asked = asked || len(steps.Take) > 0
+		again = again || len(steps.Take) > 0 // another member may have asked for the same shard
+		// A new member's first search is long on a slow store, and the member that it replaces
+		// may begin to leave meanwhile. The next poll sees that, and goes on with the unread shards.
+		if view.Patient && view.Room() > 0 && len(view.Seen) >= maxShardBatch && time.Since(began) > s.g.cfg.PollInterval {
+			return true
+		}
 		batch = min(max(len(view.Seen), maxReads), maxShardBatch)
 	}
-	return asked
+	return again
 }
 
 // view returns what the member knows without reading a shard, and the shards whose tasks are ending.

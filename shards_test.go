@@ -157,6 +157,29 @@ func TestShardReplacementReadsLittle(t *testing.T) {
 	})
 }
 
+// A new member does not finish a slow first search before it notices a leaving member.
+func TestShardSearchIsInterrupted(t *testing.T) {
+	withFleet(t, 512, func(t *testing.T, f *fleet) {
+		f.cfg.BalanceDelay = time.Minute
+		f.join(1)
+		time.Sleep(shardPoll)
+		f.join(1)
+		// All shards take 32 rounds of reads, which is longer than the other member waits.
+		f.members[1].Inject(drivertest.Fault{Kind: drivertest.Delay, Op: drivertest.OpInspect, Delay: 200 * time.Millisecond})
+		time.Sleep(shardPoll)
+		f.mu.Lock()
+		f.record = record{}
+		f.mu.Unlock()
+		f.leave(0)
+		time.Sleep(5*shardPoll - time.Nanosecond)
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		if f.record.moves == 0 {
+			t.Error("no shard has moved while its owner was waiting for a successor")
+		}
+	})
+}
+
 func TestShardMoveWaitsUpToTheDrainTimeout(t *testing.T) {
 	withFleet(t, 1, func(t *testing.T, f *fleet) {
 		asked, finish := make(chan time.Time, 1), make(chan struct{})

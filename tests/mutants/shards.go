@@ -59,6 +59,14 @@ var shardMutants = []mutant{
 		test: "^TestShardCountsMustAgree$/at_the_same_moment",
 	},
 	{
+		name: "shards/first-search-misses-a-leave",
+		file: "shards_poll.go",
+		old:  "time.Since(began) > s.g.cfg.PollInterval",
+		new:  "time.Since(began) > time.Hour",
+		pkg:  ".",
+		test: "^TestShardSearchIsInterrupted$",
+	},
+	{
 		name: "shards/gives-up-below-the-quota",
 		file: "internal/shard/plan.go",
 		old:  "shards[max(len(shards)-limit, 0):]",
