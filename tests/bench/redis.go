@@ -105,6 +105,12 @@ var redisRows = []row{
 		open:     openDLM(1, newRedisManager),
 	},
 	{
+		name: "dlm-redis-direct", workloads: []workload{w1}, servers: redisSingle,
+		settings: "dlm-redis with Options.Direct",
+		sent:     sentByDLM,
+		open:     openDLM(1, newDirectManager),
+	},
+	{
 		name: "dlm-redis-x16", workloads: []workload{w3, w4}, servers: redisSingle,
 		settings: "16 managers with a client each, as in 16 processes: goroutine i uses manager i%16",
 		sent:     sentByDLM,
@@ -178,6 +184,10 @@ func newRedisClients(addrs []string) []redis.UniversalClient {
 
 func newRedisManager(_ context.Context, cfg openConfig) (*dlm.Manager, error) {
 	return redislock.NewLockManager(newRedisClient(cfg.addrs[0], poolSize), nil, nil)
+}
+
+func newDirectManager(_ context.Context, cfg openConfig) (*dlm.Manager, error) {
+	return redislock.NewLockManager(newRedisClient(cfg.addrs[0], poolSize), nil, &redislock.Options{Direct: true})
 }
 
 // quorumOptions is nil, for the defaults, except in tests.
