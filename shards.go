@@ -14,7 +14,7 @@ import (
 // ErrShardMoved is the [context.Cause] with which [ShardGroup.Run] asks a function to
 // give its shard up, because another member waits for it or this member is leaving.
 // The shard is still held, so the function can save its progress before it returns.
-var ErrShardMoved = errors.New("dlm: the shard is moving to another member")
+var ErrShardMoved = errors.New("dlm: the shard is moving, or this member is leaving")
 
 // The delay after a failure of a shard's function, or of a join, doubles between these.
 const (

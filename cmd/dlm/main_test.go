@@ -10,6 +10,7 @@ import (
 	"log"
 	"os"
 	"os/exec"
+	"os/signal"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -29,6 +30,10 @@ var programDir string
 
 func TestMain(m *testing.M) {
 	signaltest.ResetForChildren()
+	// The first Notify makes channels for the whole process, which must not belong to a synctest bubble.
+	unused := make(chan os.Signal, 1)
+	signal.Notify(unused, syscall.SIGWINCH)
+	signal.Stop(unused)
 	var err error
 	if programDir, err = os.MkdirTemp("", "dlm-test-"); err != nil {
 		log.Fatal(err)

@@ -44,3 +44,11 @@ func (r *request) poolIsFull() error {
 	return exitWith(r.opts.conflictCode, "not acquired: no item of the pool %s is free%s (see dlm ls %s)",
 		quote(r.key), r.afterWaiting(), shellQuote(r.key))
 }
+
+// awaited names what must be held by others for the request to wait.
+func (r *request) awaited() string {
+	if r.opts.items != nil {
+		return "every item of the pool " + quote(r.key)
+	}
+	return quote(r.key)
+}

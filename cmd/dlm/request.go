@@ -167,7 +167,7 @@ func (r *request) await(ctx context.Context, done <-chan struct{}) error {
 		case state := <-states:
 			if r.waitsForItself(state) {
 				return exitWith(exitNotAcquired, "deadlock: %s is held by an enclosing dlm run, which waits for this process; "+
-					"use another key or remove one of the two", quote(r.key))
+					"use another key or remove one of the two", r.awaited())
 			}
 			r.showStatus("waiting for " + r.name + ": " + state.describe(time.Since(r.began)))
 		case sig := <-r.signals:

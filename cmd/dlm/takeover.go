@@ -73,7 +73,7 @@ func (j *job) explainSkip(err error, seen sharing.Tick) error {
 	case isHeld && seen == sharing.Finished:
 		held.Reason = "that run has finished"
 	case isHeld && seen == sharing.Running:
-		held.Reason = "that run has outlasted --takeover"
+		held.Reason = "this host's --takeover ended before it saw that run end"
 	}
 	return err
 }
@@ -107,7 +107,8 @@ func (j *job) finishedTick() bool {
 		return false
 	case j.exitCode() == 0:
 		return true
-	case j.interrupted, j.status.Signaled() && slices.Contains(killSignals, j.status.Signal()):
+	// The exit code also shows a signal that killed a script's child, because shells pass it on that way.
+	case j.interrupted, slices.Contains(killSignals, syscall.Signal(j.exitCode()-exitSignal)):
 		return false
 	}
 	return !j.opts.retryFailed

@@ -40,6 +40,9 @@ func TestTakeoverOutcomes(t *testing.T) {
 		{"failure with retry", "--retry-failed", exit(3), 3, false},
 		{"crash", "", die(syscall.SIGSEGV), 139, true},
 		{"killed", "", die(syscall.SIGKILL), 137, false},
+		{"a script's child is killed", "", exit(137), 137, false},
+		{"a script's child is terminated", "", exit(143), 143, false},
+		{"a script's child crashes", "", exit(139), 139, true},
 		{"shutdown", "", afterTerm(1), 1, false},
 		{"success despite a shutdown", "", afterTerm(0), 0, true},
 		{"max-hold", "--max-hold 3m", func(*virtualHost) {}, 124, true},
@@ -82,7 +85,7 @@ func TestTakeoverStandby(t *testing.T) {
 	}{
 		{"minimum hold", "other", time.Minute, "is held by other/", 0},
 		{"finished", "other+run:600s", 10 * time.Minute, "that run has finished", 0},
-		{"running", "other+run:600s", time.Minute, "that run has outlasted --takeover", 99*sec - ms},
+		{"running", "other+run:600s", time.Minute, "--takeover ended before it saw that run end", 99*sec - ms},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			inVirtualTime(t, func(t *testing.T, h *virtualHost) {
