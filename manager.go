@@ -166,7 +166,8 @@ func (m *Manager) Properties() driver.Properties { return m.props }
 // Unless LockConfig.AutoRenew is Off, the lock is renewed until it is released.
 //
 // If ctx ends first, the error matches the context's error, and also [ErrHeld] if
-// the key was held. If the store cannot be reached, the error wraps the store's.
+// the key was held. The call first withdraws its request, and waits up to 500ms for
+// that. If the store cannot be reached, the error wraps the store's.
 // If waiting would cause a deadlock, it can match [ErrDeadlock]; see [WithOwner].
 //
 // A failed call leaves nothing in the store. If the store did not confirm that,
