@@ -8,6 +8,7 @@ import (
 
 	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/serverclock"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
@@ -72,13 +73,14 @@ func (b *backend) execOn(ctx context.Context, c conn, req request) ([]pgsql.Row,
 		return nil, err
 	}
 	life := abandonTimeout + b.latency.Patience(0, maxSlowness)
+	bound := b.clock.Bound()
 	detached, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	sent := time.Now()
 	var rows []pgsql.Row
 	go func() {
 		defer cancel()
 		defer finish()
-		rows, err = b.roundTrip(detached, c, req, life)
+		rows, err = b.roundTrip(detached, c, req, bound, life)
 	}()
 	select {
 	case <-detached.Done():
@@ -93,17 +95,19 @@ func (b *backend) execOn(ctx context.Context, c conn, req request) ([]pgsql.Row,
 		select {
 		case <-detached.Done():
 		case <-b.tasks.Context().Done():
-		case <-time.After(life):
+		// The request's expiry time counts from the latest that the server's clock may have shown.
+		case <-time.After(life + bound.Spread()):
 			finish() // some drivers go on reading from a dead connection
 		}
 	}()
 	return nil, pgsql.NoResponse(ctx)
 }
 
-func (b *backend) roundTrip(ctx context.Context, c conn, req request, life time.Duration) (rows []pgsql.Row, err error) {
+func (b *backend) roundTrip(
+	ctx context.Context, c conn, req request, bound serverclock.Bound, life time.Duration,
+) (rows []pgsql.Row, err error) {
 	defer b.conns.release(c)
 	defer pkg.Recover(&err)
-	bound := b.clock.Bound()
 	if len(req.acquires) > 0 {
 		req.args = append(req.args, pgsql.Int(bound.Latest().Add(life).UnixMicro()))
 	}

@@ -140,7 +140,10 @@ func TestLateRequestIsSkipped(t *testing.T) {
 	r.Must(err)
 	t.Cleanup(pool.Close)
 	b := r.tables(pool, nil)
+	// Slow requests make the backend overestimate the server's clock, and so the expiry time.
+	stalled.proxy.Delay(servers.Up, 100*time.Millisecond)
 	r.Granted(b, alone("prepare", "a"))
+	stalled.proxy.Delay(servers.Up, 0)
 
 	stalled.proxy.Hold(servers.Up)
 	ctx, cancel := context.WithCancel(t.Context())

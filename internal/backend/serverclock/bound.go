@@ -21,6 +21,8 @@ type Bound struct {
 	// since the last response. It is a Unix time, and is valid if known is set.
 	latest time.Duration
 	known  bool
+	// spread is by how much the server's clock may have been behind latest.
+	spread time.Duration
 
 	// before is the least that the clock would show without its known steps, and steady is
 	// the time since the last of them. They are valid if stepped is set.
@@ -46,6 +48,9 @@ func micros(d time.Duration) string { return strconv.FormatInt(max(d.Microsecond
 
 // Latest estimates the server's time when the request was sent. The clock must have had a response.
 func (b Bound) Latest() time.Time { return time.Unix(0, int64(b.latest)) }
+
+// Spread returns by how much [Bound.Latest] may be too late. Slow responses make it larger.
+func (b Bound) Spread() time.Duration { return b.spread }
 
 // Spared returns how much longer a lease lasts, at least, because it may have been written
 // before a known step. It is for a client that judges expiry itself, after [Clock.Observe].

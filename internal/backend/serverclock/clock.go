@@ -55,6 +55,7 @@ func (c *Clock) Bound() Bound {
 		sent:    now,
 		known:   c.known,
 		latest:  now + c.high,
+		spread:  c.high - c.low,
 		stepped: c.hasStepped,
 		before:  now + c.before,
 		steady:  now - c.stepped,
