@@ -1,7 +1,6 @@
 package etcdlock
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -157,7 +156,27 @@ func (a *acquisition) refused(ctx context.Context, r result) error {
 	if err != nil {
 		return a.reject(ctx, err)
 	}
-	return cmp.Or(a.obstacle(list, r.rev), errConflict)
+	if err := a.obstacle(list, r.rev); err != nil {
+		return err
+	}
+	return a.resume(ctx, list, r.rev)
+}
+
+// resume decides a ticket that an earlier request has created, from the queue that this one
+// has read. After a batch has timed out, each of its callers would otherwise poll by itself.
+// It returns errConflict if the owner has no such ticket.
+func (a *acquisition) resume(ctx context.Context, list []ticket, readAt int64) error {
+	i := findOwner(list, a.req.Owner, 0)
+	if i < 0 {
+		return errConflict
+	}
+	if err := a.pin(); err != nil {
+		return err
+	}
+	if a.rev != list[i].rev {
+		return errConflict // the ticket was not adopted, because it is being deleted
+	}
+	return a.decide(ctx, list[:i+1], readAt)
 }
 
 // obstacle returns the refusal that follows from a queue. If there is none, it

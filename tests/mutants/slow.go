@@ -72,4 +72,18 @@ var slowMutants = []mutant{
 		new:  "",
 		pkg:  ".", test: "^TestSlowRenewalsLengthenOtherCalls$",
 	},
+	{
+		name: "slow/etcd-withdrawals-read-at-once",
+		file: "backends/etcdlock/release.go",
+		old:  `b.purges.Take(ctx, "reads")`,
+		new:  `b.purges.Take(ctx, key)`,
+		pkg:  "./tests/etcdlock", test: "^TestWithdrawalsTakeTurns$",
+	},
+	{
+		name: "slow/etcd-retries-poll",
+		file: "backends/etcdlock/acquire_create.go",
+		old:  "if a.rev != list[i].rev {",
+		new:  "if true {",
+		pkg:  "./tests/etcdlock", test: "^TestRetryAfterLostResponseDoesNotPoll$",
+	},
 }
