@@ -33,7 +33,9 @@ func TestWithdrawalsTakeTurns(t *testing.T) {
 	}))
 	var withdrawals errgroup.Group
 	for i := range callers {
-		withdrawals.Go(func() error { return b.Release(t.Context(), driver.Lease{Key: fmt.Sprint("withdrawn", i), Owner: "gone"}) })
+		withdrawals.Go(func() error {
+			return b.Release(t.Context(), driver.Lease{Key: fmt.Sprint("withdrawn", i), Owner: "gone"})
+		})
 	}
 	r.Must(withdrawals.Wait())
 	if len(began) < callers {
