@@ -14,7 +14,7 @@ import (
 	"github.com/go-dlm/dlm/driver/flow"
 	"github.com/go-dlm/dlm/internal/backend/batch"
 	"github.com/go-dlm/dlm/internal/backend/latency"
-	"github.com/go-dlm/dlm/internal/backend/sharedread"
+	"github.com/go-dlm/dlm/internal/backend/probe"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
@@ -142,7 +142,7 @@ func newBackend(o Options, pool connPool) *backend {
 	b.clock.Backend = string(pkg)
 	b.conns = connSource{opts: &b.opts, tasks: b.tasks, pool: pool, released: make(chan struct{}, 1)}
 	b.conns.toRenewal, b.conns.toRelease = make(chan conn), make(chan conn)
-	b.conns.probes = sharedread.New(b.tasks, b.conns.probeServer)
+	b.conns.prober = probe.New(b.tasks, b.conns.probeServer)
 	b.setup = task.NewSetup(b.tasks, b.verify)
 	b.turns = flow.NewTurns(1)
 	b.initBatches()

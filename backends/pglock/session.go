@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
-	"github.com/go-dlm/dlm/internal/backend/sharedread"
+	"github.com/go-dlm/dlm/internal/backend/probe"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
@@ -64,7 +64,7 @@ type connSource struct {
 	spare     connPool // replaces pool while dead connections fill that; may be nil
 	// toRenewal and toRelease pass a connection from another request to one that waits.
 	toRenewal, toRelease chan conn
-	probes               *sharedread.Group[time.Duration]
+	prober               *probe.Prober
 	reserving            atomic.Bool
 	listener             atomic.Pointer[listenConn]
 	released             chan struct{}             // has room for one signal

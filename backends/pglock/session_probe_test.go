@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/go-dlm/dlm/internal/backend/sharedread"
+	"github.com/go-dlm/dlm/internal/backend/probe"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
@@ -25,9 +25,9 @@ func TestPingIsGivenUpOnlyIfANewSocketIsFaster(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			tasks := task.NewGroup()
 			defer tasks.Wait()
-			s := &connSource{probes: sharedread.New(tasks, func(context.Context, string) (time.Duration, error) {
+			s := &connSource{prober: probe.New(tasks, func(context.Context) error {
 				time.Sleep(c.probe)
-				return c.probe, c.probeErr
+				return c.probeErr
 			})}
 			ctx, cancel := s.untilDead(t.Context(), maxPingWait)
 			defer cancel()

@@ -13,6 +13,7 @@ import (
 	"github.com/go-dlm/dlm/driver/flow"
 	"github.com/go-dlm/dlm/internal/backend/events"
 	"github.com/go-dlm/dlm/internal/backend/gate"
+	"github.com/go-dlm/dlm/internal/backend/probe"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
@@ -28,6 +29,7 @@ type Backend struct {
 	createTurns *flow.Turns
 	gate        gate.Gate
 	silences    silences
+	prober      *probe.Prober
 	clock       atomic.Pointer[clockSample]
 	// loginRefused is set if the latest response said that authentication is missing or refused.
 	loginRefused atomic.Bool
@@ -66,6 +68,7 @@ func New(servers []string, opts *Options) (*Backend, error) {
 		servers: list, opts: o, root: o.Chroot + o.Root, tasks: task.NewGroup(), gate: gate.Gate{Width: gateWidth}, createTurns: flow.NewTurns(1),
 		changed: make(chan struct{}), calls: make(map[ticketID]chan struct{}),
 	}
+	b.prober = probe.New(b.tasks, func(ctx context.Context) error { return probe.Any(ctx, b.servers, b.probeServer) })
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if _, err := b.addSession(); err != nil {

@@ -158,6 +158,7 @@ type socket struct {
 	dialed            time.Time
 	handshakeDeadline time.Time
 	header            []byte // the first headerLen bytes received
+	suspected         bool   // the servers are being probed; guarded by Backend.mu
 
 	unanswered atomic.Pointer[time.Time] // the first write since the last read
 }

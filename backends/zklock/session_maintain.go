@@ -42,11 +42,17 @@ func (s *session) maintain(now time.Time) {
 	case !s.connected:
 	case !s.maintaining:
 		s.startRequests(s.dueRequests(now), now)
-	case now.Sub(s.lastProgress) > s.patience(max(s.life.timeout/5, minSilence)):
+	default:
 		// The client detects a hung server only after two thirds of the timeout,
 		// too late to keep the locks through another server.
-		s.b.tasks.Go(s.socket.disconnect)
+		s.leaveIf(s.stuck)
 	}
+}
+
+// stuck reports whether the background requests have made no progress for too long. The
+// mutex is held.
+func (s *session) stuck() bool {
+	return s.maintaining && time.Since(s.lastProgress) > s.patience(max(s.life.timeout/5, minSilence))
 }
 
 func (s *session) heartbeatInterval() time.Duration { return s.life.timeout / 8 }

@@ -127,13 +127,13 @@ func onSession[T any](ctx context.Context, b *Backend, preferred *session, f fun
 }
 
 // abandoned returns the error of a call whose context ended while it waited for a
-// response. If the call timed out on a silent connection, the session reconnects:
+// response. If the call timed out on a silent connection, the session may reconnect:
 // maintenance would notice only after a time that is too long for a short TTL.
 func (b *Backend) abandoned(ctx context.Context) error {
 	b.mu.Lock()
 	for _, s := range b.sessions {
-		if s.connected && errors.Is(ctx.Err(), context.DeadlineExceeded) && s.socket.silence() >= s.patience(minSilence) {
-			b.tasks.Go(s.socket.disconnect)
+		if s.connected && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+			s.leaveIf(s.silent)
 		}
 	}
 	b.mu.Unlock()

@@ -108,6 +108,14 @@ var patienceMutants = []mutant{
 		test: "^TestRenewalGetsPastDeadConnections$",
 	},
 	{
+		name: "zookeeper/stall-drops-the-connection",
+		file: "backends/zklock/session_silence.go",
+		old:  "dead := responds && ",
+		new:  "dead := (responds || true) && ",
+		pkg:  "./backends/zklock",
+		test: "^TestConnectionIsLeftOnlyIfAServerResponds$",
+	},
+	{
 		name: "zookeeper/slow-handshake-never-completes",
 		file: "backends/zklock/session_dial.go",
 		old:  "s.dialTimeouts >= shortAttempts",

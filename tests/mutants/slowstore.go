@@ -124,8 +124,8 @@ var slowStoreMutants = []mutant{
 	{
 		name: "slowstore/postgres-closes-slow-connections",
 		file: "backends/pglock/session_probe.go",
-		old:  "if err == nil {\n\t\t\t\t_ = task.Sleep",
-		new:  "if err == nil || took > 0 {\n\t\t\t\t_ = task.Sleep",
+		old:  "if s.prober.Responds(ctx, wait) {",
+		new:  "if s.prober.Responds(ctx, wait) || true {",
 		pkg:  "./backends/pglock", test: "^TestPingIsGivenUpOnlyIfANewSocketIsFaster$",
 	},
 	{
