@@ -98,8 +98,13 @@ func newOwning(pool *pgxpool.Pool, opts *Options) (*Backend, error) {
 		return nil, err
 	}
 	config := pool.Config()
-	b.owned = &ownedPool{pgxPool: newPgxPool(pool), listener: &b.conns.listener, keepOpen: config.MinConns+config.MinIdleConns > 0}
-	b.conns.pool, b.conns.dedicated, b.conns.spare = b.owned, sharedRenewals{b.conns.dedicated, b.owned}, nil
+	b.owned = &ownedPool{
+		pgxPool:  newPgxPool(pool),
+		renewals: &sidePool{application: pool, tasks: b.tasks, size: maxRenewalConns},
+		keepOpen: config.MinConns+config.MinIdleConns > 0,
+		listener: &b.conns.listener,
+	}
+	b.conns.pool, b.conns.dedicated, b.conns.spare = b.owned, sharedRenewals{b.owned.renewals, b.owned}, nil
 	return b, nil
 }
 

@@ -9,6 +9,7 @@ import (
 // one connection: the listener takes it out of the pool and lends it to requests.
 type ownedPool struct {
 	pgxPool
+	renewals   *sidePool
 	keepOpen   bool // the configuration asks for a minimum of connections
 	listener   *atomic.Pointer[listenConn]
 	overlapped atomic.Bool // since the last trim
@@ -21,7 +22,7 @@ func (p *ownedPool) borrow(ctx context.Context) (conn, error) {
 			return c, err
 		}
 	}
-	if u.idle == 0 {
+	if u.idle == 0 || u.idle < u.open {
 		p.overlapped.Store(true)
 	}
 	return p.pgxPool.borrow(ctx)
@@ -39,10 +40,17 @@ func (p *ownedPool) usage() poolUsage {
 	return u
 }
 
-// trim closes a single connection that the listener's could have replaced since the last call.
+// trim closes one connection if the listener's could have served all calls since the last
+// trim. One at a time leaves most of the pool to a program whose calls come in bursts.
 func (p *ownedPool) trim() {
-	if u := p.pgxPool.usage(); !p.overlapped.Swap(false) && !p.keepOpen && u.open == 1 && u.idle == 1 {
-		p.pool.Reset()
+	if p.overlapped.Swap(false) || p.keepOpen {
+		return
+	}
+	if p.closeOne() {
+		return
+	}
+	if renewals := p.renewals.current(); renewals != nil {
+		renewals.closeOne()
 	}
 }
 
@@ -59,5 +67,11 @@ func (p sharedRenewals) choose() connPool {
 	return p.connPool
 }
 
-func (p sharedRenewals) borrow(ctx context.Context) (conn, error) { return p.choose().borrow(ctx) }
-func (p sharedRenewals) usage() poolUsage                         { return p.choose().usage() }
+func (p sharedRenewals) borrow(ctx context.Context) (conn, error) {
+	if u := p.main.usage(); u.idle < u.open {
+		p.main.overlapped.Store(true)
+	}
+	return p.choose().borrow(ctx)
+}
+
+func (p sharedRenewals) usage() poolUsage { return p.choose().usage() }

@@ -53,6 +53,19 @@ func (p pgxPool) borrowIdle(ctx context.Context) (idle []conn) {
 	return idle
 }
 
+// closeOne closes an idle connection, and reports whether there was one.
+func (p pgxPool) closeOne() bool {
+	idle := p.pool.AcquireAllIdle(context.Background())
+	if len(idle) == 0 {
+		return false
+	}
+	pgsql.Close(idle[0].Hijack())
+	for _, c := range idle[1:] {
+		c.Release()
+	}
+	return true
+}
+
 func (p pgxPool) usage() poolUsage {
 	s := p.pool.Stat()
 	return poolUsage{open: int(s.TotalConns()), idle: int(s.IdleConns()), limit: int(s.MaxConns())}

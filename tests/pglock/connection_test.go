@@ -66,6 +66,12 @@ func (r *fixture) sessions(role, condition string) int {
 // fillPool makes a backend open n connections, with calls that wait for locked rows.
 func (r *fixture) fillPool(b driver.Backend, role string, n int) {
 	r.Helper()
+	r.whileFull(b, role, n, func() {})
+}
+
+// whileFull is fillPool, and calls f while the calls wait.
+func (r *fixture) whileFull(b driver.Backend, role string, n int, f func()) {
+	r.Helper()
 	for i := range n {
 		r.Must(b.Release(r.Ctx(), r.Granted(b, alone(fmt.Sprint(role, " fill ", i), "a"))))
 	}
@@ -80,6 +86,7 @@ func (r *fixture) fillPool(b driver.Backend, role string, n int) {
 		})
 	}
 	r.Until("the pool is full", func() bool { return r.sessions(role, "wait_event_type = 'Lock'") == n })
+	f()
 	r.Must(tx.Rollback(r.Ctx()))
 	wg.Wait()
 }
@@ -111,15 +118,31 @@ func TestURLNeedsOneConnection(t *testing.T) {
 	r.Until("there is one connection", func() bool { return r.sessions("app", "true") == 1 })
 }
 
-// A connection that was opened for overlapping calls is closed when they have ended.
+// The connections that were opened for overlapping calls are closed when those have ended.
 func TestURLReturnsToOneConnection(t *testing.T) {
 	t.Parallel()
-	r := newFixture(t, private)
-	r.addRole("app", "")
-	b := r.openTables(r.s.URLFor("app", "", "postgres") + "&pool_max_conns=1")
-	r.subscribe(b)
-	r.fillPool(b, "app", 2)
-	r.Until("one connection is left", func() bool { return r.sessions("app", "true") == 1 })
+	shared := newFixture(t, private)
+	for role, overlap := range map[string]func(r *fixture, b driver.Backend, role string){
+		"two_calls":   func(r *fixture, b driver.Backend, role string) { r.fillPool(b, role, 2) },
+		"three_calls": func(r *fixture, b driver.Backend, role string) { r.fillPool(b, role, 3) },
+		"renewal": func(r *fixture, b driver.Backend, role string) {
+			renewals := []driver.Renewal{{Lease: r.Granted(b, alone(role, "a"))}}
+			r.whileFull(b, role, 1, func() {
+				b.Extend(r.Ctx(), renewals)
+				r.Must(renewals[0].Err)
+			})
+		},
+	} {
+		shared.addRole(role, "")
+		t.Run(role, func(t *testing.T) {
+			t.Parallel()
+			r := fixtureOn(t, shared.s)
+			b := r.openTables(r.s.URLFor(role, "", "postgres") + "&pool_max_conns=2")
+			r.subscribe(b)
+			overlap(r, b, role)
+			r.Until("one connection is left", func() bool { return r.sessions(role, "true") == 1 })
+		})
+	}
 }
 
 // subscribe listens as the manager "m" until the test ends. It returns the events after
