@@ -116,9 +116,9 @@ func (m *Manager) checkShardGroup(ttl time.Duration) error {
 // returns the last error. A panic in fn crashes the process, as in any goroutine.
 //
 // When ctx ends, the member leaves. It works on each shard until another member waits
-// for it, for at most five poll intervals, and then lets it move. Run returns nil, or an
-// error that names the locks that it could not release and the functions that are still
-// running.
+// for it, and then lets it move. It stops waiting after ten poll intervals, or after five
+// in which no shard has moved. Run returns nil, or an error that names the locks that it
+// could not release and the functions that are still running.
 //
 // Run retries store failures without limit, including refused credentials, and reports
 // them to the manager's [Observer]. It returns early if the manager is closed

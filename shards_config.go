@@ -85,5 +85,9 @@ func (c *ShardConfig) withDefaults(label string) (ShardConfig, error) {
 // quickPoll is the pause between polls while the member expects a change.
 func (c *ShardConfig) quickPoll() time.Duration { return c.PollInterval / 4 }
 
-// leaveTimeout is how long a leaving member waits for successors.
-func (c *ShardConfig) leaveTimeout() time.Duration { return 5 * c.PollInterval }
+// successorTimeout is how long a leaving member waits for the next of its shards to get a successor.
+func (c *ShardConfig) successorTimeout() time.Duration { return 5 * c.PollInterval }
+
+// leaveTimeout is how long it waits for all. With the defaults, that and DrainTimeout fit
+// into the 30s that Kubernetes gives a pod to stop.
+func (c *ShardConfig) leaveTimeout() time.Duration { return 10 * c.PollInterval }

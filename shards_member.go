@@ -101,14 +101,18 @@ func (s *shardMember) stay() {
 }
 
 // handOver marks the member as leaving, and gives up each shard when it has a successor. It
-// returns when none is left, when no member stays, or after the leave timeout. The result is
-// the mark, or nil.
+// returns when none is left, when no member stays, or when it has waited too long. The result
+// is the mark, or nil.
 func (s *shardMember) handOver() (mark *Lock) {
-	ctx, cancel := context.WithTimeout(s.ctx, s.g.cfg.leaveTimeout())
+	cfg := &s.g.cfg
+	ctx, cancel := context.WithTimeout(s.ctx, cfg.leaveTimeout())
 	defer cancel()
-	if all, _ := s.countTasks(); all == 0 || ctx.Err() != nil {
+	all, unmoved := s.countTasks()
+	if all == 0 || ctx.Err() != nil {
 		return nil
 	}
+	giveUp := time.AfterFunc(cfg.successorTimeout(), cancel)
+	defer giveUp.Stop()
 	mark, err := s.g.acquire(ctx, shard.MembersKey(s.g.name), &AcquireOptions{Shared: true, Label: s.name.LeavingLabel()})
 	if err != nil {
 		return nil // the others take the shards once the membership has ended
@@ -118,10 +122,15 @@ func (s *shardMember) handOver() (mark *Lock) {
 		if ok {
 			s.balance(ctx, members)
 		}
-		if _, active := s.countTasks(); active == 0 || ok && len(members) == 0 {
+		_, active := s.countTasks()
+		if active == 0 || ok && len(members) == 0 {
 			break
 		}
-		sleep(ctx, ctx, s.g.cfg.quickPoll())
+		if active < unmoved {
+			unmoved = active
+			giveUp.Reset(cfg.successorTimeout())
+		}
+		sleep(ctx, ctx, cfg.quickPoll())
 	}
 	return mark
 }

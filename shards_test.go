@@ -233,6 +233,32 @@ func TestShardFunctionNeverRunsTwice(t *testing.T) {
 	})
 }
 
+// On a slow store, a successor needs more than five polls to ask for all shards.
+func TestShardLeaveWaitsWhileShardsMove(t *testing.T) {
+	// leave returns how long the first of two members takes to leave, if the other's reads are slow.
+	leave := func(f *fleet, read time.Duration) time.Duration {
+		f.cfg.BalanceDelay = time.Hour
+		f.join(1)
+		f.settle()
+		f.join(1)
+		f.members[1].Inject(drivertest.Fault{Kind: drivertest.Delay, Op: drivertest.OpInspect, Delay: read})
+		start := time.Now()
+		<-f.leave(0).done
+		return time.Since(start)
+	}
+	withFleet(t, 64, func(t *testing.T, f *fleet) {
+		took := leave(f, 1100*time.Millisecond)
+		if gap := f.settle().longestGap; took <= 5*shardPoll || gap != 0 {
+			t.Errorf("it left after %v, and a shard had no owner for %v; want more than five polls, and no gap", took, gap)
+		}
+	})
+	withFleet(t, 256, func(t *testing.T, f *fleet) {
+		if took := leave(f, time.Second); took != 10*shardPoll {
+			t.Errorf("it left after %v, want %v", took, 10*shardPoll)
+		}
+	})
+}
+
 func TestShardLeaveWaitsOnlyForPossibleSuccessors(t *testing.T) {
 	withFleet(t, 4, func(t *testing.T, f *fleet) {
 		leaveTakes := func() time.Duration {
