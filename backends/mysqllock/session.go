@@ -34,13 +34,15 @@ type pool struct {
 // withConn calls use with one connection, so that database/sql repeats nothing, and
 // classifies its error.
 func (p *pool) withConn(ctx context.Context, use func(context.Context, *sql.Conn) error) error {
+	borrowed := func() {}
 	if purpose, _ := intent.Of(ctx); !purpose.Repeats.IsZero() {
-		p.avoidSilentConnections(purpose.Repeats)
+		borrowed = p.avoidSilentConnections(ctx, purpose.Repeats)
 	}
 	// The pool lends the connection that it got back last. One that is of no use is therefore
 	// kept until the end, or every statement would get it. The last try gets a new one.
 	for idle := p.db.Stats().Idle; ; idle-- {
 		c, err := p.borrow(ctx)
+		borrowed()
 		if err != nil {
 			return err
 		}

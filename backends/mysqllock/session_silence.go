@@ -5,6 +5,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
 // statements follows the statements of a pool that wait for a response.
@@ -54,23 +56,31 @@ func (s *statements) silentSince(sent time.Time) bool {
 }
 
 // timeOutOldest ends the oldest statement, if that has been running for at least age.
-func (s *statements) timeOutOldest(age time.Duration) {
+func (s *statements) timeOutOldest(age time.Duration) (ended bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.running) > 0 && time.Since(s.running[0].sent) >= age {
-		s.running[0].cancel(context.DeadlineExceeded)
-		s.running = s.running[1:]
+	if len(s.running) == 0 || time.Since(s.running[0].sent) < age {
+		return false
 	}
+	s.running[0].cancel(context.DeadlineExceeded)
+	s.running = s.running[1:]
+	return true
 }
 
 // avoidSilentConnections prepares for the repeat of a statement that has had no response
 // since sent. That statement goes on, because the server may only be slow, unless the pool
-// has no other connection to give.
-func (p *pool) avoidSilentConnections(sent time.Time) {
+// has no other connection to give. Call stop when the repeat has its connection.
+func (p *pool) avoidSilentConnections(ctx context.Context, sent time.Time) (stop func()) {
 	if p.statements.silentSince(sent) {
 		p.closeIdle()
 	}
-	if p.exhausted() {
-		p.statements.timeOutOldest(time.Since(sent) / 10 * 9) // it took a moment to get its connection
-	}
+	// The statement got its connection some time after sent, so it may not be as old yet.
+	age := max(time.Since(sent)/10*9, time.Millisecond)
+	ctx, stop = context.WithCancel(ctx)
+	go func() {
+		for ctx.Err() == nil && p.exhausted() && !p.statements.timeOutOldest(age) {
+			_ = task.Sleep(ctx, age/4) // the loop checks ctx
+		}
+	}()
+	return stop
 }

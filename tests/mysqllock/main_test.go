@@ -40,6 +40,7 @@ func testProduct(t *testing.T, start product) {
 		{"UncommittedRow", testUncommittedRow},
 		{"SilentConnections", testSilentConnections},
 		{"RepeatedRenewal", testRepeatedRenewal},
+		{"RepeatAfterWait", testRepeatAfterWait},
 		{"ConnectionLimit", testConnectionLimit},
 		{"CreateSchema", testCreateSchema},
 		{"WrongTable", testWrongTable},

@@ -179,6 +179,27 @@ func testRepeatedRenewal(f *fixture) {
 	}
 }
 
+// The first renewal has waited for the only connection, so its statement is much younger
+// than the renewal when that is repeated.
+func testRepeatAfterWait(f *fixture) {
+	proxy := servers.StartProxy(f, f.server.Addr())
+	db := f.proxiedDB(proxy)
+	db.SetMaxOpenConns(1)
+	b := f.over(db)
+	lease := f.Granted(b, request("k", "a"))
+	only, err := db.Conn(f.Ctx())
+	f.Must(err)
+	waits := db.Stats().WaitCount
+	first := make(chan error, 1)
+	go func() { first <- f.extend(b, lease) }()
+	f.Until("the first renewal waits", func() bool { return db.Stats().WaitCount > waits })
+	time.Sleep(time.Second) // the difference in age
+	proxy.Strand()
+	f.Must(only.Close()) // this hands it to the renewal
+	f.Must(f.extend(b, lease))
+	f.Must(<-first)
+}
+
 // Concurrent calls share the one connection that the account may open.
 func testConnectionLimit(f *fixture) {
 	user := rig.Namespace()
