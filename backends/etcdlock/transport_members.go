@@ -44,7 +44,13 @@ func (t *transport) compareEndpoints(ctx context.Context, idText string) (struct
 		return struct{}{}, nil
 	}
 	var hasLearner atomic.Bool
-	err := onestore.Check(ctx, t.client.Endpoints(), time.Duration(t.roundTrip.Load()), func(ctx context.Context, endpoint string) (uint64, error) {
+	// The response's own ID takes part, because its endpoint may not respond again in time.
+	const responder = "the endpoint that served a request"
+	endpoints := append(t.client.Endpoints(), responder)
+	err := onestore.Check(ctx, endpoints, time.Duration(t.roundTrip.Load()), func(ctx context.Context, endpoint string) (uint64, error) {
+		if endpoint == responder {
+			return id, nil
+		}
 		conn, err := t.client.Dial(endpoint)
 		if err != nil {
 			return 0, err

@@ -1,13 +1,19 @@
 package etcdlock_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/namespace"
+	"google.golang.org/grpc"
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/etcdlock"
@@ -80,6 +86,7 @@ func TestEndpointThatAppearsLater(t *testing.T) {
 	t.Parallel()
 	voter := servers.StartEtcd(t, &servers.EtcdConfig{Old: true})
 	late := map[string]*servers.Etcd{"learner": servers.StartEtcdLearner(t, voter), "other cluster": servers.StartEtcd(t, nil)}
+	late["silent at the comparison"] = late["other cluster"]
 	for name, other := range late {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -87,7 +94,11 @@ func TestEndpointThatAppearsLater(t *testing.T) {
 			proxy, err := network.Proxy(other.Addr())
 			r.Must(err)
 			proxy.Refuse()
-			m := r.manager(network, renewOften)
+			m := r.manager(network, renewOften, func(cfg *clientv3.Config) {
+				if name == "silent at the comparison" {
+					cfg.DialOptions = append(cfg.DialOptions, failProbesOfLaterClusters())
+				}
+			})
 			held := r.Acquire(newFixtureAt(r, voter).manager(nil, nil), "k", time.Minute)
 			r.Release(r.Acquire(m, "own", time.Minute))
 			proxy.Resume()
@@ -107,6 +118,26 @@ func TestEndpointThatAppearsLater(t *testing.T) {
 			}
 		})
 	}
+}
+
+// failProbesOfLaterClusters drops the responses to probes, unless they come from the cluster
+// that responded first.
+func failProbesOfLaterClusters() grpc.DialOption {
+	var first atomic.Uint64
+	return grpc.WithChainUnaryInterceptor(func(
+		ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+	) error {
+		err := invoke(ctx, method, req, reply, cc, opts...)
+		read, ok := req.(*pb.RangeRequest)
+		if err != nil || !ok || !strings.HasSuffix(string(read.Key), "probe") {
+			return err
+		}
+		id := reply.(*pb.RangeResponse).GetHeader().GetClusterId()
+		if !first.CompareAndSwap(0, id) && first.Load() != id {
+			return errNoAnswer
+		}
+		return nil
+	})
 }
 
 // newFixtureAt returns a fixture with the same prefix that uses one member.

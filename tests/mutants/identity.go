@@ -17,6 +17,13 @@ var identityMutants = []mutant{
 		pkg:  "./tests/etcdlock", test: "^TestEndpointThatAppearsLater$/^other_cluster$",
 	},
 	{
+		name: "etcd/silent-endpoint-passes-the-comparison",
+		file: "backends/etcdlock/transport_members.go",
+		old:  "append(t.client.Endpoints(), responder)",
+		new:  "t.client.Endpoints()",
+		pkg:  "./tests/etcdlock", test: "^TestEndpointThatAppearsLater$/^silent_at_the_comparison$",
+	},
+	{
 		name: "redis/select-goes-unnoticed",
 		file: "internal/redisclient/database.go",
 		old:  "if db != own {",
