@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -18,16 +17,16 @@ import (
 func TestWithdrawalsTakeTurns(t *testing.T) {
 	t.Parallel()
 	const callers, turns = 50, 4
-	var mu sync.Mutex
-	var began []time.Time // of the reads, each of which takes at least readTime
-	const readTime = 20 * time.Millisecond
+	var reads atomic.Int64
+	resume := make(chan struct{})
 	r := newFixture(t, single(t))
 	b := r.backend(nil, intercept(func(ctx context.Context, call string, send func(context.Context) error) error {
 		if strings.Contains(call, "/Range") && strings.Contains(call, "withdrawn") {
-			mu.Lock()
-			began = append(began, time.Now())
-			mu.Unlock()
-			time.Sleep(readTime)
+			reads.Add(1)
+			select {
+			case <-resume:
+			case <-ctx.Done():
+			}
 		}
 		return send(ctx)
 	}))
@@ -37,14 +36,14 @@ func TestWithdrawalsTakeTurns(t *testing.T) {
 			return b.Release(t.Context(), driver.Lease{Key: fmt.Sprint("withdrawn", i), Owner: "gone"})
 		})
 	}
+	r.Until("the first withdrawals read", func() bool { return reads.Load() >= turns })
+	// Another backend's grant also needs a read, which must not queue behind them.
+	r.Must(b.Release(r.Ctx(), r.Granted(r.backend(nil), exclusive("by handle", time.Minute))))
+	if n := reads.Load(); n != turns {
+		t.Errorf("%d reads are in flight, want %d", n, turns)
+	}
+	close(resume)
 	r.Must(withdrawals.Wait())
-	if len(began) < callers {
-		t.Fatalf("%d reads for %d withdrawals", len(began), callers)
-	}
-	// A slow machine only spreads the reads further.
-	if took, least := began[len(began)-1].Sub(began[0]), (callers/turns-1)*readTime; took < least {
-		t.Errorf("all reads began within %v; %d at a time take at least %v", took, turns, least)
-	}
 }
 
 // The callers of such a batch may also retry. The refused creation has read the queue already.

@@ -76,8 +76,15 @@ var slowMutants = []mutant{
 		name: "slow/etcd-withdrawals-read-at-once",
 		file: "backends/etcdlock/release.go",
 		old:  `b.purges.Take(ctx, "reads")`,
-		new:  `b.purges.Take(ctx, key)`,
+		new:  `b.purges.Take(ctx, lease.Key)`,
 		pkg:  "./tests/etcdlock", test: "^TestWithdrawalsTakeTurns$",
+	},
+	{
+		name: "slow/clock-estimate-hides-its-error",
+		file: "internal/backend/serverclock/clock.go",
+		old:  "spread:  c.high - c.low,",
+		new:  "spread:  0,",
+		pkg:  "./internal/backend/serverclock", test: "^TestSpreadCoversTheError$",
 	},
 	{
 		name: "slow/etcd-retries-poll",

@@ -190,3 +190,17 @@ func TestLocalClockCountsSuspends(t *testing.T) {
 		t.Errorf("the suspend time was read %d times", reads)
 	}
 }
+
+// A request's expiry time counts from Latest, and a withdrawal waits until that has passed.
+func TestSpreadCoversTheError(t *testing.T) {
+	for _, there := range []time.Duration{0, time.Second, 3 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			var s server
+			s.ended(s.now(), time.Minute, there, 3*time.Second-there)
+			bound := s.Bound()
+			if ahead := bound.Latest().Sub(s.now()); ahead != there || bound.Spread() != 3*time.Second {
+				t.Errorf("after a request of %v: %v ahead, with a spread of %v", there, ahead, bound.Spread())
+			}
+		})
+	}
+}
