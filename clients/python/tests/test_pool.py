@@ -117,6 +117,14 @@ async def test_wait_outlasts_an_outage_and_a_try_does_not():
     assert {(await host.start(pool())).claim.key: ["me+item"]} == await host.labels()
 
 
+@virtual
+async def test_wait_does_not_queue_behind_its_own_unanswered_try():
+    host = Host()
+    host.fault = lambda _, body: "lost" if body["key"] == "p/a" and loop_time() < 15 else None
+    assert (await host.start(pool(ttl=3600, items="a"))).claim.key == "p/a"
+    assert loop_time() < 60
+
+
 @pytest.mark.parametrize("method", ["TryLock", "Acquire"])
 @virtual
 async def test_refusal_of_one_item_ends_the_call(method):

@@ -266,14 +266,21 @@ def test_loss_passes_the_tick_on_and_a_release_finishes_it():
     [
         ("returns", True),
         ("fails", True),
+        ("child in a task group raises", True),
         ("cancelled", False),
         ("cancelled, fails", False),
         ("cancelled, returns", True),
     ],
 )
 def test_outcome_of_an_async_block(ending, finished):
+    async def child():
+        raise ValueError
+
     async def run(client):
         async with client.takeover("k", window=60):
+            if "task group" in ending:
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(child())
             try:
                 if "cancelled" in ending:
                     asyncio.current_task().cancel()

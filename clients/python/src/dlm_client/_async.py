@@ -1,6 +1,7 @@
 """The asyncio API."""
 
 import asyncio
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
@@ -74,7 +75,7 @@ class _Hold(BaseHold):
         only_ours = self._cancelled and self._cancelled.uncancel() <= self._cancelling
         self._cancelled = None
         # A task that is being cancelled can fail with any exception.
-        if not (error and self._task and self._task.cancelling() > self._cancelling):
+        if not (error and self._task and self._task.cancelling() > self._cancelling + _stale_cancellations(error)):
             self._end_run(error)
         loss = await self._leave()
         if loss and (error is None or (only_ours and isinstance(error, asyncio.CancelledError))):
@@ -112,6 +113,11 @@ class _Hold(BaseHold):
             self.lost.set()
             if self._task and not self._cancelled and self._task.cancel():
                 self._cancelled = self._task
+
+
+def _stale_cancellations(error: BaseException) -> int:
+    """Before Python 3.13, a TaskGroup whose child fails cancels its parent and does not take that back."""
+    return int(sys.version_info < (3, 13) and isinstance(error, ExceptionGroup))
 
 
 def _current_task() -> asyncio.Task[object]:

@@ -16,9 +16,12 @@ async def acquire_any(attempts: Attempts, pool: Claim, end: float) -> Lease:
     """Return the lease of an item. The wait lasts until `end`."""
     try:
         # A try skips the queue. Concurrent tries would otherwise refuse each other while items are free.
-        if pool.wait:
-            await _await_turn(attempts, pool, end)
-        item = await _try_each(attempts, pool) or await _await_first(attempts, pool, end)
+        turn = await _await_turn(attempts, pool, end) if pool.wait else None
+        item = await _try_each(attempts, pool)
+        if not item:
+            # A try without a response may have been granted. The wait must not queue behind it.
+            await attempts.discard(keep=turn)
+            item = await _await_first(attempts, pool, end)
     except HeldError as held:
         why = f"no item of the pool {pool.key!r} is free"
         raise HeldError(why, pool.key, held.holder, held.remaining) from None
@@ -26,17 +29,17 @@ async def acquire_any(attempts: Attempts, pool: Claim, end: float) -> Lease:
     return item
 
 
-async def _await_turn(attempts: Attempts, pool: Claim, end: float) -> None:
+async def _await_turn(attempts: Attempts, pool: Claim, end: float) -> Lease:
     """Wait until the caller is at the front of the pool's queue. That lock only gives order, so its loss is ignored."""
     claim = replace(pool, label=roles.with_role(pool.label, roles.POOL), items=())
     turn = attempts.add(replace(claim, ttl=min(pool.ttl, _TURN_TTL)))
     try:
-        await attempts.acquire(turn, end)
+        return await attempts.acquire(turn, end)
     except (InvalidError, PermissionDeniedError):
         # The daemon's policy may rule out the short TTL. A request that has been queued failed for another reason.
         if pool.ttl <= _TURN_TTL or turn.stored:
             raise
-        await attempts.acquire(attempts.add(claim), end)
+        return await attempts.acquire(attempts.add(claim), end)
 
 
 def _item_claim(pool: Claim, item: str, wait: float) -> Claim:
