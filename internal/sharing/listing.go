@@ -30,11 +30,13 @@ type Item struct {
 func Pools(list []driver.KeyInfo) []Pool {
 	pools := map[string]*Pool{}
 	poolOf := make([]string, len(list)) // for each key that a role shows to be an item
+	mostSlashes := map[string]int{}     // in the name of such an item, by pool
 	for i := range list {
 		info := &list[i]
 		if name := poolOfItem(info); name != "" {
 			poolOf[i] = name
 			ensure(pools, name)
+			mostSlashes[name] = max(mostSlashes[name], strings.Count(info.Key[len(name)+1:], "/"))
 		}
 		if n := countRole(info, "pool"); n > 0 {
 			ensure(pools, info.Key).Waiting = n
@@ -42,8 +44,8 @@ func Pools(list []driver.KeyInfo) []Pool {
 	}
 	for i, info := range list {
 		name := poolOf[i]
-		if name == "" { // it may be an item that is out of service
-			name = trimSegments(info.Key, 1)
+		if name == "" {
+			name = poolByPrefix(pools, mostSlashes, info.Key)
 		}
 		if pools[name] == nil || len(info.Holders) == 0 {
 			continue
@@ -60,6 +62,19 @@ func Pools(list []driver.KeyInfo) []Pool {
 		sorted = append(sorted, *pools[name])
 	}
 	return sorted
+}
+
+// poolByPrefix returns the pool of a key that may be an item which is out of service, or "".
+// The item's name must have no more slashes than another of that pool.
+func poolByPrefix(pools map[string]*Pool, mostSlashes map[string]int, key string) string {
+	name := trimSegments(key, 1)
+	for slashes := 0; name != ""; slashes++ {
+		if pools[name] != nil && slashes <= mostSlashes[name] {
+			return name
+		}
+		name = trimSegments(name, 1)
+	}
+	return ""
 }
 
 func ensure(pools map[string]*Pool, name string) *Pool {

@@ -69,10 +69,12 @@ func TestPools(t *testing.T) {
 		key("gpus/2", "", "c+item"),
 		key("gpus/big", "e+pool"),
 		key("gpus/big/0", "f+item"),
+		key("gpus/logs/1", "unrelated"),
 		key("no-slash", "g+item"),
 		key("orders/17", "h"),
 		key("ttys//dev/tty0", "i+item:2"),
 		key("ttys//dev/tty1", "repair", "j+item:2"),
+		key("ttys//dev/tty2", "repair"),
 	})
 	want := []sharing.Pool{
 		{Name: "gpus", Waiting: 2, Items: []sharing.Item{
@@ -83,6 +85,7 @@ func TestPools(t *testing.T) {
 		{Name: "ttys", Items: []sharing.Item{
 			{Name: "/dev/tty0", Key: "ttys//dev/tty0", Holder: "i"},
 			{Name: "/dev/tty1", Key: "ttys//dev/tty1", Holder: "repair", OutOfService: true},
+			{Name: "/dev/tty2", Key: "ttys//dev/tty2", Holder: "repair", OutOfService: true},
 		}},
 	}
 	if !reflect.DeepEqual(got, want) {
