@@ -6,10 +6,11 @@ import (
 )
 
 func (r *Result) countOperations(h History) {
+	r.Operations += len(r.timeline.calls) // a call for a pool has two events
 	for i := range h {
 		e := &h[i]
 		switch e.Type {
-		case eventCall, eventEnd, eventWrite:
+		case eventEnd, eventWrite:
 			r.Operations++
 		case eventGrant:
 			r.Acquired++

@@ -138,11 +138,15 @@ func uncovered(r *Result) []string {
 		covered[string(e.Outcome)] = true
 	}
 	moves := 0
-	for _, a := range r.timeline.calls {
-		if a.kind == KindShard && a.ended && a.loss == outcomeOK && a.validTo < r.Duration {
-			moves++
+	for _, grants := range r.timeline.grants {
+		for i, a := range grants[:len(grants)-1] {
+			if a.kind == KindShard && a.ended && a.loss == outcomeOK && grants[i+1].client != a.client {
+				moves++
+			}
 		}
-		covered["five moves of shards"] = moves >= 5
+	}
+	covered["five moves of shards"] = moves >= 5
+	for _, a := range r.timeline.calls {
 		covered[string(a.kind)] = covered[string(a.kind)] || a.used
 		covered["canceled call"] = covered["canceled call"] || a.canceled && a.returned < r.Duration
 		covered["renewed"] = covered["renewed"] || a.used && a.ended && a.validTo-a.returned > simulatedTTL
