@@ -19,7 +19,8 @@ func TestRedisCronAfterIdleFailover(t *testing.T) {
 		return store{url: "redis://" + primary.Addr() + "?failover=safe&max_ttl=10s", defaultTimeout: true}
 	}
 	servers.Until(t, "the first use has begun a pause", func() bool {
-		on(old).start(t, "run", "--ttl", "10s", "--wait", "1s", "-E", "0", "first use", "true").expect(0)
+		// It is refused, or on a slow machine runs out of time before the server says so.
+		<-on(old).start(t, "run", "--ttl", "10s", "--wait", "1s", "first use", "true").ended
 		members, _ := replicas[0].MustDo("HGET", "dlm:{%}:p", "members").(string)
 		return len(strings.Fields(members)) == 3
 	})

@@ -259,7 +259,7 @@ func TestHistoryOfAnOutage(t *testing.T) {
 				run := cli(t, urlOf(n))
 				job := run("run", "--ttl=10s", "k", "--", "sh", "-c", `echo started; until [ -e "$0" ]; do sleep 0.1; done`, dir+"/done")
 				job.stdout.Await(t, "started")
-				run("history", "k").wait(0, " held ")
+				servers.Until(t, "the hold is recorded", func() bool { return strings.Contains(run("history", "k").wait(0), " held ") })
 				length, resume := history.MaxHeartbeat+2*time.Second, func() { serve(t, args...).ready() } // a shorter one passes for a restart
 				if signal == syscall.SIGSTOP {
 					length, resume = 2*history.MaxHeartbeat+time.Second, func() { n.signal(syscall.SIGCONT) }

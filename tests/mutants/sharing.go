@@ -67,6 +67,14 @@ var sharingMutants = []mutant{
 		test: "^TestPoolReleasesSpareItems$",
 	},
 	{
+		name: "takeover/killed-child-finishes-the-tick",
+		file: "cmd/dlm/takeover.go",
+		old:  "slices.Contains(killSignals, syscall.Signal(j.exitCode()-exitSignal))",
+		new:  "slices.Contains(killSignals, 0)",
+		pkg:  "./cmd/dlm",
+		test: "^TestTakeoverOutcomes$",
+	},
+	{
 		name: "takeover/stopped-command-finishes-the-tick",
 		file: "cmd/dlm/takeover.go",
 		old:  "case cause != stop.NotStopped, !j.exited:",
