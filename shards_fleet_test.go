@@ -107,7 +107,8 @@ func (f *fleet) work(ctx context.Context, m *member, shard int) {
 	if moved == lost {
 		f.t.Errorf("the context's cause is %v, want either a move or a loss", cause)
 	}
-	if moved {
+	// The race detector of Go 1.26 can crash if goroutines of a bubble use expired timers at the same time.
+	if moved && f.drain > 0 {
 		select {
 		case <-time.After(f.drain):
 		case <-now.lock.Done():
