@@ -52,6 +52,10 @@ func (g *Group) Wait() { g.running.Wait() }
 
 // Sleep waits for d or the end of ctx, and returns the context's error.
 func Sleep(ctx context.Context, d time.Duration) error {
+	if d <= 0 {
+		// In a synctest bubble of Go 1.26, expired timers that fire together can crash the race detector.
+		return ctx.Err()
+	}
 	select {
 	case <-time.After(d):
 	case <-ctx.Done():
