@@ -105,6 +105,7 @@ func newOwning(pool *pgxpool.Pool, opts *Options) (*Backend, error) {
 		listener: &b.conns.listener,
 	}
 	b.conns.pool, b.conns.dedicated, b.conns.spare = b.owned, sharedRenewals{b.owned.renewals, b.owned}, nil
+	b.tasks.Go(func() { b.owned.trimWithoutListener(b.tasks.Context()) })
 	return b, nil
 }
 

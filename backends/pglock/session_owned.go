@@ -3,6 +3,8 @@ package pglock
 import (
 	"context"
 	"sync/atomic"
+
+	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
 // ownedPool is a pool that only the backend uses. While calls do not overlap, they share
@@ -40,17 +42,29 @@ func (p *ownedPool) usage() poolUsage {
 	return u
 }
 
-// trim closes one connection if the listener's could have served all calls since the last
-// trim. One at a time leaves most of the pool to a program whose calls come in bursts.
-func (p *ownedPool) trim() {
+// trim closes one connection if no calls have overlapped since the last trim, unless the
+// pool would have fewer than keep. One at a time leaves most of them to a program whose
+// calls come in bursts.
+func (p *ownedPool) trim(keep int) {
 	if p.overlapped.Swap(false) || p.keepOpen {
 		return
 	}
-	if p.closeOne() {
-		return
-	}
-	if renewals := p.renewals.current(); renewals != nil {
+	open, renewals := p.pgxPool.usage().open, p.renewals.current()
+	switch {
+	case open > keep:
+		p.closeOne()
+	case open == keep && renewals != nil:
 		renewals.closeOne()
+	}
+}
+
+// trimWithoutListener keeps one connection for a manager that has never waited. A listener
+// calls trim itself, whenever its own connection has passed a test.
+func (p *ownedPool) trimWithoutListener(ctx context.Context) {
+	for task.Sleep(ctx, pingInterval) == nil {
+		if p.listener.Load() == nil {
+			p.trim(1)
+		}
 	}
 }
 

@@ -81,7 +81,7 @@ func (b *Backend) listen(ctx context.Context, channel string, handle func(driver
 				return fmt.Errorf("checking the LISTEN connection: %w", err)
 			}
 			if b.owned != nil {
-				b.owned.trim()
+				b.owned.trim(0)
 			}
 		} else if event, ok := parseEvent(n.Payload); ok {
 			if event.Kind == driver.EventGrant && standbys > 0 {

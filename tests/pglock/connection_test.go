@@ -122,7 +122,7 @@ func TestURLNeedsOneConnection(t *testing.T) {
 func TestURLReturnsToOneConnection(t *testing.T) {
 	t.Parallel()
 	shared := newFixture(t, private)
-	for role, overlap := range map[string]func(r *fixture, b driver.Backend, role string){
+	for name, overlap := range map[string]func(r *fixture, b driver.Backend, role string){
 		"two_calls":   func(r *fixture, b driver.Backend, role string) { r.fillPool(b, role, 2) },
 		"three_calls": func(r *fixture, b driver.Backend, role string) { r.fillPool(b, role, 3) },
 		"renewal": func(r *fixture, b driver.Backend, role string) {
@@ -133,15 +133,19 @@ func TestURLReturnsToOneConnection(t *testing.T) {
 			})
 		},
 	} {
-		shared.addRole(role, "")
-		t.Run(role, func(t *testing.T) {
-			t.Parallel()
-			r := fixtureOn(t, shared.s)
-			b := r.openTables(r.s.URLFor(role, "", "postgres") + "&pool_max_conns=2")
-			r.subscribe(b)
-			overlap(r, b, role)
-			r.Until("one connection is left", func() bool { return r.sessions(role, "true") == 1 })
-		})
+		for role, listens := range map[string]bool{name: false, name + "_listening": true} {
+			shared.addRole(role, "")
+			t.Run(role, func(t *testing.T) {
+				t.Parallel()
+				r := fixtureOn(t, shared.s)
+				b := r.openTables(r.s.URLFor(role, "", "postgres") + "&pool_max_conns=3")
+				if listens {
+					r.subscribe(b)
+				}
+				overlap(r, b, role)
+				r.Until("one connection is left", func() bool { return r.sessions(role, "true") == 1 })
+			})
+		}
 	}
 }
 
