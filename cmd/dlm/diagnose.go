@@ -50,8 +50,13 @@ func explain(ctx context.Context, store *dlmurl.Store, err error) string {
 	if errors.Is(err, dlm.ErrInvalid) || isBusy(err) {
 		return plainError(err) // the server responded
 	}
-	causes, unfinished := probeAll(ctx, store), err == nil
-	unreachable := len(causes) > 0 && len(causes) == len(store.Addrs)
+	failures, unfinished := probeAll(ctx, store), err == nil
+	unreachable := len(failures) > 0 && len(failures) == len(store.Addrs)
+	var causes []string
+	for _, failure := range failures {
+		causes = append(causes, failure.Error())
+	}
+	inconclusive := errors.As(errors.Join(failures...), new(inconclusiveProbe))
 	if unfinished && len(store.Addrs) > 0 {
 		err = askBackend(ctx, store)
 	}
@@ -59,7 +64,7 @@ func explain(ctx context.Context, store *dlmurl.Store, err error) string {
 	switch closed := connerr.ClosedByPeer(err); {
 	case closed && store.TLS == nil && !unreachable:
 		causes = append(causes, "the server closed the connection ("+plainError(err)+"); check whether it requires TLS")
-	case closed, isStoreFault(err): // a server at its connection limit can fail the probe too
+	case closed, isStoreFault(err), inconclusive && err != nil:
 		causes = append(causes, plainError(err))
 	case unreachable:
 	case unfinished && errors.Is(err, context.DeadlineExceeded):
@@ -74,23 +79,23 @@ func explain(ctx context.Context, store *dlmurl.Store, err error) string {
 	return strings.Join(causes, "; ")
 }
 
-// probeAll returns one cause for each address that cannot be connected to.
-func probeAll(ctx context.Context, store *dlmurl.Store) []string {
+// probeAll returns one error for each address that cannot be connected to.
+func probeAll(ctx context.Context, store *dlmurl.Store) []error {
 	ctx, cancel := context.WithTimeout(ctx, timeouts.Probe)
 	defer cancel()
-	causes := make([]string, len(store.Addrs))
+	failures := make([]error, len(store.Addrs))
 	var wg sync.WaitGroup
 	for i, addr := range store.Addrs {
-		wg.Go(func() { causes[i] = probeAddr(ctx, store, addr) })
+		wg.Go(func() { failures[i] = probeAddr(ctx, store, addr) })
 	}
 	wg.Wait()
-	return slices.DeleteFunc(causes, func(cause string) bool { return cause == "" })
+	return slices.DeleteFunc(failures, func(err error) bool { return err == nil })
 }
 
-// probeAddr describes what is wrong with the connection to addr, or returns "".
-func probeAddr(ctx context.Context, store *dlmurl.Store, addr string) string {
+// probeAddr describes what is wrong with the connection to addr, or returns nil.
+func probeAddr(ctx context.Context, store *dlmurl.Store, addr string) error {
 	if strings.HasPrefix(addr, "_") {
-		return "" // an SRV name, which only the backend resolves
+		return nil // an SRV name, which only the backend resolves
 	}
 	network := "tcp"
 	if strings.HasPrefix(addr, "/") {
@@ -98,11 +103,11 @@ func probeAddr(ctx context.Context, store *dlmurl.Store, addr string) string {
 	}
 	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
 	if err != nil {
-		return err.Error()
+		return err
 	}
 	defer conn.Close()
 	if store.NegotiatesTLS || network == "unix" {
-		return ""
+		return nil
 	}
 	config := store.TLS.Clone()
 	if config == nil {
@@ -115,17 +120,24 @@ func probeAddr(ctx context.Context, store *dlmurl.Store, addr string) string {
 	err = tls.Client(conn, config).HandshakeContext(ctx)
 	untrusted := errors.As(err, new(*tls.CertificateVerificationError))
 	if dates := certs.DateErrorOf(err, config.RootCAs); dates != nil && store.TLS != nil {
-		return fmt.Sprintf("TLS handshake with %s failed: the server's %v; replace it, or correct this machine's clock", addr, dates)
+		return fmt.Errorf("TLS handshake with %s failed: the server's %v; replace it, or correct this machine's clock", addr, dates)
 	}
 	switch {
 	case store.TLS == nil && (err == nil || untrusted):
-		return addr + " expects TLS; add an s to the URL's scheme, as in dlms://, rediss:// or etcds://"
+		return errors.New(addr + " expects TLS; add an s to the URL's scheme, as in dlms://, rediss:// or etcds://")
 	case store.TLS == nil, err == nil:
-		return ""
+		return nil
 	case store.Name == "kubernetes": // the URL has no TLS settings
-		return fmt.Sprintf("TLS handshake with %s failed (%s); check the API server and the kubeconfig", addr, plainError(err))
+		return fmt.Errorf("TLS handshake with %s failed (%s); check the API server and the kubeconfig", addr, plainError(err))
 	case untrusted:
-		return fmt.Sprintf("TLS handshake with %s failed (%v); check the URL's ca and server_name parameters", addr, err)
+		return fmt.Errorf("TLS handshake with %s failed (%v); check the URL's ca and server_name parameters", addr, err)
 	}
-	return fmt.Sprintf("TLS handshake with %s failed (%s); if the port is plaintext, use the scheme without TLS", addr, plainError(err))
+	failure := fmt.Errorf("TLS handshake with %s failed (%s); if the port is plaintext, use the scheme without TLS", addr, plainError(err))
+	if connerr.ClosedByPeer(err) || isTimeout(err) {
+		return inconclusiveProbe{failure}
+	}
+	return failure
 }
+
+// inconclusiveProbe is a failure that a busy server, or one at its connection limit, causes too.
+type inconclusiveProbe struct{ error }
