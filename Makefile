@@ -13,6 +13,9 @@ gotest := scripts/go-test.sh
 temp_home := scripts/temp-home.sh
 # These packages need no server, but are too slow for `make test`.
 slow := backends/raftlock|backends/sqlitelock|driver/cas|examples/.*|internal/daemon/simulation
+# Two packages run at a time. tests/cmd and tests/clients each start dozens of processes, so
+# this order puts them beside packages that run in virtual time, and not beside each other.
+first := ./internal/daemon/simulation ./tests/cmd ./backends/raftlock ./driver/cas ./tests/clients ./backends/sqlitelock
 python := "$$('$(CURDIR)/scripts/python-tools.sh')/python"
 ruff := cd clients/python && $(python) -m ruff --config pyproject.toml
 python_sources := . ../../examples/python
@@ -63,7 +66,7 @@ test-all: test test-clients servers ## make test, then every store, the examples
 
 .PHONY: test-packages
 test-packages: servers client-tools # those that make test leaves out
-	$(gotest) -count 1 -timeout 10m -p 2 -skip '^(TestFaultTable|TestMySQLCrowd)$$' $$(go list work | grep -E '/(tests/.*|$(slow))$$')
+	$(gotest) -count 1 -timeout 10m -p 2 -skip '^(TestFaultTable|TestMySQLCrowd)$$' $(first) $$(go list work | grep -E '/(tests/.*|$(slow))$$')
 
 .PHONY: test-faults
 test-faults: servers # these run alone: beside another package's compiler and servers, their clients time out

@@ -14,7 +14,7 @@ import (
 // The backend's error does not always wrap the closed connection, as when --wait has
 // interrupted the last request.
 func TestServerThatClosesConnectionsKeepsTheBackendsCause(t *testing.T) {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}

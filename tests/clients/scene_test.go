@@ -2,6 +2,7 @@ package clients_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -91,9 +92,27 @@ func (s *scene) bounded() context.Context {
 
 func (s *scene) info(key string) *dlm.LockInfo {
 	s.Helper()
-	info, err := s.manager.GetLock(s.bounded(), key)
+	info, err := s.read(key)
 	must(s, err)
 	return info
+}
+
+// read returns when the daemon tells it to, if that is shedding reads. All scenarios share
+// the cluster, so their own reads can be too many while the machine is busy.
+func (s *scene) read(key string) (*dlm.LockInfo, error) {
+	type busyError interface {
+		error
+		RetryAfter() time.Duration
+	}
+	ctx := s.bounded()
+	for {
+		info, err := s.manager.GetLock(ctx, key)
+		busy, ok := errors.AsType[busyError](err)
+		if !ok {
+			return info, err
+		}
+		time.Sleep(busy.RetryAfter())
+	}
 }
 
 // awaitQueue waits until the key's waiters have exactly these labels, head first.
@@ -118,7 +137,7 @@ func (s *scene) awaitQueue(key string, labels ...string) {
 
 // checkHolders returns an error unless the key's holders have exactly these tokens.
 func (s *scene) checkHolders(key string, tokens ...int64) error {
-	info, err := s.manager.GetLock(s.Context(), key)
+	info, err := s.read(key)
 	if err != nil {
 		return err
 	}
