@@ -109,8 +109,9 @@ func TestSeveralKeysLate(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		_, err := b.AcquireAll(ctx, reqs)
 		cancel()
-		if !errors.Is(err, context.DeadlineExceeded) {
-			t.Fatalf("%v, want context.DeadlineExceeded", err)
+		// The backend may give the silent connection up before the call times out.
+		if !errors.Is(err, context.DeadlineExceeded) && !errors.As(err, new(*driver.UnreachableError)) {
+			t.Fatalf("%v, want a timeout or a replaced connection", err)
 		}
 		// The request is on its way to one of the members, which may be the one that goes on last.
 		for n := range 3 {
