@@ -448,7 +448,12 @@ func TestSafeFailoverCluster(t *testing.T) {
 		t.Errorf("token %d after %d", next.Token, lost.Token)
 	}
 
-	// Neither a lock's slot nor a marker's pauses a client when it migrates.
+	// Neither a lock's slot nor a marker's pauses a client when it migrates, as long as the term
+	// lasts. Each server that begins to follow the new primary changes the term.
+	eventually(t, "both other servers follow the new primary", func() bool {
+		return strings.Count(fmt.Sprint(lagging.MustDo("INFO", "replication")), "state=online") == 2
+	})
+	grant(t, b, "free")
 	lease := mustAcquire(t, b, request(elsewhere, "a", time.Hour))
 	c.MigrateSlot(c.slotOf(elsewhere), lagging)
 	c.MigrateSlot(c.Slot(fmt.Sprint(lagging.MustDo("KEYS", "*:p").([]any)[0])), other)
