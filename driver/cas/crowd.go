@@ -144,14 +144,27 @@ func (s *step) slowPause(e *entry) time.Duration {
 		// The cap leaves time between two pauses for the write that corrects this figure.
 		roundTrip = max(roundTrip, min(writeTime, e.TTL/10))
 	}
-	if e.Unconfirmed || e.Client == s.b.id || roundTrip < max(e.pauseLength()/6, slowRoundTrip) {
+	if e.Client == s.b.id || roundTrip < max(e.pauseLength()/6, slowRoundTrip) {
 		return 0
+	}
+	if e.Unconfirmed {
+		return s.handOverPause(e, roundTrip)
 	}
 	overdue := e.TTL/10*7 - (e.deadline - e.Late - s.now)
 	if overdue < -roundTrip {
 		return 0
 	}
 	return min(min(e.TTL/10*7, slowPauseRoundTrips*roundTrip)-overdue, e.pauseLength())
+}
+
+// handOverPause lets the owner of a hand-over confirm it on a store that crawls. A hand-over
+// lasts only a few round trips there. The other waiters' writes would defeat each of the
+// owner's, and the key would pass from waiter to waiter without any of them getting it.
+func (s *step) handOverPause(e *entry, roundTrip time.Duration) time.Duration {
+	if !crawls(roundTrip, e.Life) {
+		return 0
+	}
+	return min(e.deadline-s.now, e.pauseLength())
 }
 
 // likelyStale reports whether other clients' waiters may well have written since a view was

@@ -92,9 +92,10 @@ func (k *key) follow(ctx context.Context) {
 }
 
 // pauseFor returns the sleep before a poll. It is short enough to notice that a write of
-// our own has changed our place.
+// our own has changed our place. On a slow store, a poll that is due may have to wait seconds
+// for an attempt to end; the read time keeps that wait from spinning.
 func (k *key) pauseFor(untilPoll time.Duration) time.Duration {
-	return min(max(untilPoll, fastestPoll), k.b.opts.PollInterval)
+	return min(max(untilPoll, fastestPoll, time.Duration(k.b.readTime.Load())/16), k.b.opts.PollInterval)
 }
 
 // place returns how many clients have a ticket before our first, and the time until a poll is due.

@@ -84,6 +84,14 @@ var patienceMutants = []mutant{
 		test: "^TestSlowStoreServesHoldersAndWaiters$",
 	},
 	{
+		name: "cas/slow-waiters-defeat-the-hand-over",
+		file: "driver/cas/crowd.go",
+		old:  "return min(e.deadline-s.now, e.pauseLength())",
+		new:  "return 0",
+		pkg:  "./driver/cas",
+		test: "^TestSlowWaiterGivesWayToHandOver$",
+	},
+	{
 		name: "kubernetes/pause-holds-back-renewals",
 		file: "backends/kubelock/throttle.go",
 		old:  "if !request.Urgent {",
