@@ -50,8 +50,8 @@ func TestMinHoldIsRecognized(t *testing.T) {
 	}
 }
 
+// Close gives its report one second, which the parallel tests can take up with their own work.
 func TestCloseDuringMinHoldIsNoLoss(t *testing.T) {
-	t.Parallel()
 	f, last := startTracked(t)
 	m, err := dlm.NewManager(f.connect(""), nil)
 	must(t, err)
