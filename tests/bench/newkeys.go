@@ -69,7 +69,7 @@ func measureNewKeys(ctx context.Context, args []string, tb servers.TB, stdout, s
 		return err
 	}
 	defer os.RemoveAll(home)
-	env := []string{"HOME=" + home, "PATH=" + os.Getenv("PATH"), "DLM_JOURNAL=off", "DLM_BACKEND=" + distantStores[*store](tb)}
+	env := servers.ChildEnv(home, "DLM_JOURNAL=off", "DLM_BACKEND="+distantStores[*store](tb))
 
 	programs := flags.Args()
 	if _, err := timeToLock(ctx, programs[0], env, "first"); err != nil { // creates the table

@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"time"
+
+	"github.com/go-dlm/dlm/tests/servers"
 )
 
 const startupCommand = "startup"
@@ -61,7 +63,7 @@ func runTrue(ctx context.Context, program, home string) (time.Duration, error) {
 		return 0, err
 	}
 	cmd := exec.CommandContext(ctx, program, "run", "k", "--", "true")
-	cmd.Env = []string{"HOME=" + home, "PATH=" + os.Getenv("PATH")}
+	cmd.Env = servers.ChildEnv(home)
 	if output, err := cmd.CombinedOutput(); err != nil {
 		return 0, fmt.Errorf("%s: %w: %s", program, err, output)
 	}

@@ -2,7 +2,6 @@ package clients_test
 
 import (
 	"errors"
-	"os"
 	"testing"
 	"time"
 
@@ -28,7 +27,7 @@ func TestPython(t *testing.T) {
 			t.Errorf("Claim = %v, want ErrHeld", err)
 		}
 		run := servers.ChildCommand(t.Context(), program, "--backend", c.url, "run", "--min-hold", "10m", "job@tick", "--", "true")
-		run.Env = []string{"HOME=" + t.TempDir(), "PATH=" + os.Getenv("PATH")}
+		run.Env = servers.ChildEnv(t.TempDir())
 		if output, _ := run.CombinedOutput(); run.ProcessState.ExitCode() != 75 {
 			t.Errorf("dlm run ended with %v, want a conflict: %s", run.ProcessState, output)
 		}

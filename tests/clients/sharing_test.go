@@ -3,7 +3,6 @@ package clients_test
 import (
 	"context"
 	"fmt"
-	"os"
 	"reflect"
 	"slices"
 	"strings"
@@ -91,7 +90,7 @@ func killedRunner(s *scene) {
 	}
 	s.wantHolders(second.Key, second.token())
 	command := servers.ChildCommand(s.bounded(), dlmPath, "--backend", s.url, "run", "--takeover", "1h", second.Key, "--", "true")
-	command.Env = []string{"HOME=" + s.TempDir(), "PATH=" + os.Getenv("PATH")}
+	command.Env = servers.ChildEnv(s.TempDir())
 	if output, _ := command.CombinedOutput(); command.ProcessState.ExitCode() != 75 {
 		s.Errorf("dlm run ended with %v, want it to skip the tick: %s", command.ProcessState, output)
 	}

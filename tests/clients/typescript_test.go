@@ -43,7 +43,7 @@ func TestTypeScript(t *testing.T) {
 			t.Errorf("after the process has exited, the holders are %+v", info.Holders)
 		}
 		run := servers.ChildCommand(t.Context(), program, "--backend", c.url, "run", "--min-hold", "10m", "plain", "--", "true")
-		run.Env = []string{"HOME=" + t.TempDir(), "PATH=" + os.Getenv("PATH")}
+		run.Env = servers.ChildEnv(t.TempDir())
 		if output, _ := run.CombinedOutput(); run.ProcessState.ExitCode() != 75 {
 			t.Errorf("dlm run ended with %v, want a conflict: %s", run.ProcessState, output)
 		}

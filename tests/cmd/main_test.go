@@ -70,7 +70,7 @@ func (s store) start(t testing.TB, args ...string) *process {
 	cmd := servers.ChildCommand(t.Context(), binary, args...)
 	// In its own session, dlm behaves the same whether or not the test has a terminal.
 	cmd.SysProcAttr.Setpgid, cmd.SysProcAttr.Setsid = false, true
-	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + t.TempDir(), "DLM_BACKEND=" + s.url}, s.env...)
+	cmd.Env = append(servers.ChildEnv(t.TempDir(), "DLM_BACKEND="+s.url), s.env...)
 	p := &process{Cmd: cmd, t: t, ended: make(chan struct{})}
 	pipe := func() (r, w *os.File) {
 		r, w, err := os.Pipe()

@@ -66,7 +66,7 @@ func spawnOn(t *testing.T, disk *servers.Disk, env []string, program string, arg
 	ctx, cancel := context.WithCancel(context.Background())
 	p := &process{t: t, cmd: servers.ChildCommand(ctx, program, args...), exited: make(chan struct{})}
 	// PLANTED_BUG is the switch of tests/mutants.
-	p.cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + t.TempDir(), "PLANTED_BUG=" + os.Getenv("PLANTED_BUG")}, env...)
+	p.cmd.Env = append(servers.ChildEnv(t.TempDir(), "PLANTED_BUG="+os.Getenv("PLANTED_BUG")), env...)
 	p.cmd.Stdout, p.cmd.Stderr = &p.stdout, &p.stderr
 	p.cmd.Cancel = func() error { return syscall.Kill(-p.cmd.Process.Pid, syscall.SIGKILL) }
 	p.cmd.WaitDelay = daemontest.Patience // output that is unread by then is lost

@@ -3,7 +3,6 @@ package kubelock_test
 import (
 	"bufio"
 	"fmt"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -23,7 +22,7 @@ func (f *fixture) runner(user string, flags ...string) func(script string) *exec
 	home := f.TempDir()
 	binary, err := servers.BuildDLM(home)
 	f.Must(err)
-	env := []string{"PATH=" + os.Getenv("PATH"), "HOME=" + home, "KUBECONFIG=" + f.ns.Kubeconfig(f.ns.Addr(), user)}
+	env := servers.ChildEnv(home, "KUBECONFIG="+f.ns.Kubeconfig(f.ns.Addr(), user))
 	args := append([]string{"--backend=kubernetes://", "--connect-timeout=1m", "run"}, flags...)
 	return func(script string) *exec.Cmd {
 		cmd := servers.ChildCommand(f.Context(), binary, slices.Concat(args, []string{"k", "--", "sh", "-c", script})...)

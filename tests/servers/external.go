@@ -2,6 +2,7 @@ package servers
 
 import (
 	"context"
+	"os"
 	"os/exec"
 )
 
@@ -10,6 +11,12 @@ func ChildCommand(ctx context.Context, program string, args ...string) *exec.Cmd
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.SysProcAttr = childAttributes(nil)
 	return cmd
+}
+
+// ChildEnv returns an environment without the user's settings, and with a temporary home
+// directory. dlm leaves the account's own home alone only if HOME is below its TMPDIR.
+func ChildEnv(home string, extra ...string) []string {
+	return append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + home, "TMPDIR=" + os.TempDir()}, extra...)
 }
 
 // PortRange returns the first of n consecutive free loopback ports, which no
