@@ -90,7 +90,14 @@ func listGivesPagesInOrder(e *env) {
 		e.wantUnsupported()
 		return
 	}
+	leases, renewed := map[string]driver.Lease{}, time.Now()
 	list := func(prefix, after string, limit int) []string {
+		if time.Since(renewed) > e.long/2 { // on a slow store, the case outlasts a lease
+			renewed = time.Now()
+			for key, lease := range leases {
+				leases[key] = cl.mustExtend(lease, e.long)
+			}
+		}
 		page, err := in.List(e.within(e.patience), prefix, after, limit)
 		if err != nil {
 			e.fatalf("List(%q, %q, %d): %w", prefix, after, limit, err)
@@ -104,7 +111,6 @@ func listGivesPagesInOrder(e *env) {
 	if got := list("", "", 0); len(got) != 0 {
 		e.fatalf("an empty store lists %q", got)
 	}
-	leases := map[string]driver.Lease{}
 	all := awkwardKeys()
 	for _, key := range all {
 		leases[key] = cl.grant(driver.Request{Key: key, Owner: "a"})
@@ -152,6 +158,7 @@ func listGivesPagesInOrder(e *env) {
 	for _, lease := range leases {
 		cl.mustRelease(lease)
 	}
+	clear(leases)
 	if got := list("", "", 0); len(got) != 0 {
 		e.fatalf("a store with nothing held lists %q", got)
 	}

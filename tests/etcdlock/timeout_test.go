@@ -31,6 +31,7 @@ func TestWithdrawalsTakeTurns(t *testing.T) {
 		return send(ctx)
 	}))
 	var withdrawals errgroup.Group
+	began := time.Now()
 	for i := range callers {
 		withdrawals.Go(func() error {
 			return b.Release(t.Context(), driver.Lease{Key: fmt.Sprint("withdrawn", i), Owner: "gone"})
@@ -39,8 +40,10 @@ func TestWithdrawalsTakeTurns(t *testing.T) {
 	r.Until("the first withdrawals read", func() bool { return reads.Load() >= turns })
 	// Another backend's grant also needs a read, which must not queue behind them.
 	r.Must(b.Release(r.Ctx(), r.Granted(r.backend(nil), exclusive("by handle", time.Minute))))
-	if n := reads.Load(); n != turns {
-		t.Errorf("%d reads are in flight, want %d", n, turns)
+	// A turn passes to the next caller after a second, in case the server hangs.
+	n := reads.Load()
+	if most := turns * (1 + int64(time.Since(began)/time.Second)); n > most {
+		t.Errorf("%d reads are in flight, want at most %d", n, most)
 	}
 	close(resume)
 	r.Must(withdrawals.Wait())

@@ -2,6 +2,8 @@
 package kubelock_test
 
 import (
+	"flag"
+	"log"
 	"net/http"
 	"strings"
 	"sync"
@@ -16,7 +18,15 @@ import (
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
-func TestMain(m *testing.M) { drivertest.Main(m) }
+// The cases share an API server that has no CPU time to spare. More of them at once would
+// finish no sooner, and each request would take longer, until tickets and leases lapse.
+func TestMain(m *testing.M) {
+	flag.Parse()
+	if err := flag.Set("test.parallel", "6"); err != nil {
+		log.Fatal(err)
+	}
+	drivertest.Main(m)
+}
 
 // TestKubernetes runs everything on one API server, each scenario in a namespace of its own.
 func TestKubernetes(t *testing.T) {
