@@ -53,17 +53,16 @@ func (p pgxPool) borrowIdle(ctx context.Context) (idle []conn) {
 	return idle
 }
 
-// closeOne closes an idle connection, and reports whether there was one.
-func (p pgxPool) closeOne() bool {
+// closeOne closes an idle connection, if there is one.
+func (p pgxPool) closeOne() {
 	idle := p.pool.AcquireAllIdle(context.Background())
 	if len(idle) == 0 {
-		return false
+		return
 	}
 	pgsql.Close(idle[0].Hijack())
 	for _, c := range idle[1:] {
 		c.Release()
 	}
-	return true
 }
 
 func (p pgxPool) usage() poolUsage {

@@ -142,12 +142,15 @@ func (n *Node) watchPeers() {
 		if n.ctx.Err() != nil {
 			return
 		}
-		next := time.After(n.decide(survey))
+		rest := n.decide(survey) - n.cfg.pollInterval()
 		sleep(n.ctx, n.cfg.pollInterval())
+		if rest <= 0 {
+			continue
+		}
 		select {
 		case <-n.ctx.Done():
 		case <-n.book.due:
-		case <-next:
+		case <-time.After(rest):
 		}
 	}
 }
