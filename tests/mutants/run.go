@@ -77,7 +77,7 @@ func (r *runner) try(ctx context.Context, m mutant) (trial, error) {
 	return t, err
 }
 
-// compile builds the mutant's test, which leaves its packages in the build cache.
+// compile leaves the packages of the mutant's test in the build cache.
 func (r *runner) compile(ctx context.Context, m mutant) error {
 	if _, ok := m.client(); ok {
 		return nil // nothing is cached
@@ -90,8 +90,7 @@ func (r *runner) compile(ctx context.Context, m mutant) error {
 		}
 		defer b.close()
 	}
-	_, err := b.testBinary(ctx, m.pkg)
-	return err
+	return b.compile(ctx, m.pkg)
 }
 
 func (m mutant) ownBuild(root string) (*build, error) {
