@@ -84,12 +84,17 @@ func TestQuorumForgetsSetupFailures(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			q := startNodes(t, 3, nil)
-			b := q.backend()
+			clients := q.clients()
+			b, err := redislock.NewQuorum(clients, q.options())
+			must(t, err)
+			defer b.Close()
 			faulty(q, true)
 			if _, err := b.Acquire(t.Context(), request("k", "a", time.Minute)); !errors.As(err, new(*driver.RefusedError)) {
 				t.Fatalf("%v, want a refusal", err)
 			}
 			faulty(q, false)
+			// A connection that was cut is a cause of its own: a new quorum needs all its nodes.
+			eventually(t, "the client has noticed the cut", func() bool { return clients[2].Ping(t.Context()).Err() == nil })
 			mustAcquire(t, b, request("k", "a", time.Minute))
 		})
 	}
