@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/internal/testskip"
 )
 
 const (
@@ -322,7 +324,7 @@ func (s *stage) lapses(c *client) bool {
 	s.Helper()
 	floor := c.Properties().MinTTL
 	if floor > lapse {
-		s.Logf("not checked: the store's minimum TTL of %v is too long to wait for", floor)
+		testskip.NotChecked(s, fmt.Sprintf("the store's minimum TTL of %v is too long to wait for", floor))
 	}
 	return floor <= lapse
 }

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs a command with a temporary home directory, so that tests neither depend on the
 # user's files nor change them. Caches and the settings of package registries stay.
-# Afterwards it lists what the tests have skipped; see internal/testskip.
+# Afterwards it lists what the tests have skipped or not checked; see internal/testskip.
 #
 # Temporary files go to memory if there is room, unless TMPDIR is set. On a disk that a
 # compiler writes to, one sync can take seconds, and servers would miss their deadlines.
@@ -37,6 +37,8 @@ fi
 home=$(mktemp -d "${TMPDIR:-/tmp}/dlm-home-XXXXXX")
 trap 'rm -rf "${memory:-$home}"' EXIT
 export HOME=$home DLM_TEST_SKIPS=$home/skipped
+# .ci/run and .ci/nightly name a file of their own, and print it themselves.
+export DLM_TEST_UNCHECKED=${DLM_TEST_UNCHECKED:-$home/unchecked}
 unset XDG_CONFIG_HOME XDG_DATA_HOME XDG_STATE_HOME STATE_DIRECTORY SUDO_USER SUDO_HOME
 go telemetry off # its background process would write to the directory after the command
 
@@ -46,5 +48,10 @@ if [[ -s $DLM_TEST_SKIPS ]]; then
 	echo
 	echo "Skipped tests, and why:"
 	sort "$DLM_TEST_SKIPS" | uniq -c
+fi
+if [[ -s $home/unchecked ]]; then
+	echo
+	echo "Not checked, and why:"
+	cat "$home/unchecked"
 fi
 exit $status

@@ -672,7 +672,7 @@ func (b *breakage) isCaught(t *testing.T, c Case, virtual bool) (caught bool) {
 	synctest.Test(t, func(t *testing.T) {
 		h := b.harness(t)
 		h.virtual = virtual
-		err := c.check(t, h)
+		err := c.check(newEnv(t, h))
 		time.Sleep(time.Hour) // lets abandoned calls end
 		t.Log(err)
 		caught = err != nil

@@ -37,7 +37,7 @@ func TestDeadlineWithinARenewalBatch(t *testing.T) {
 		}
 		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				if err := c.check(t, overMemory(t, wrap)); (err == nil) != tc.pass {
+				if err := c.check(newEnv(t, overMemory(t, wrap))); (err == nil) != tc.pass {
 					t.Errorf("got %v, want pass = %v", err, tc.pass)
 				}
 			})

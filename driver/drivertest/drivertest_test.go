@@ -113,7 +113,7 @@ func TestSlowCallsPassInRealTime(t *testing.T) {
 							return lease, err
 						}})
 					})
-					report(t, c, c.check(t, h))
+					c.test(t, h)
 				})
 			}
 		})

@@ -43,6 +43,8 @@ type env struct {
 	names    map[string]int
 	prober   locker // tries whether keys are free
 	cancels  []context.CancelFunc
+	// unchecked says why a check could not be made. It is empty if all were made.
+	unchecked string
 }
 
 // failure ends a case. fatalf panics with it, and protect recovers it.

@@ -12,6 +12,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/longtest"
+	"github.com/go-dlm/dlm/internal/testskip"
 )
 
 // Harness gives one case access to a store that nothing else uses.
@@ -23,8 +24,8 @@ type Harness struct {
 
 	// Unit is the TTL of the grants that cases wait to expire. It should be long enough
 	// for several calls to the store. If a grant may have expired during a check that
-	// needs it, the case logs that the check was not made. The default is 200ms, and the
-	// minimum is the backend's MinTTL.
+	// needs it, [Run] repeats the case. The default is 200ms, and the minimum is the
+	// backend's MinTTL.
 	Unit time.Duration
 
 	// Overrun is how long a grant or ticket may outlast its time, for example because the
@@ -120,8 +121,12 @@ func backendCases() []Case {
 	return slices.DeleteFunc(Cases(), Case.managerOnly)
 }
 
-// Run tests a backend in real time. Each case is a subtest with its own harness, and
-// runs once. The cases check order and state, not speed.
+// Run tests a backend in real time. Each case is a subtest with its own harness. The
+// cases check order and state, not speed.
+//
+// If calls are so slow that a lease may have expired during a check, the case is repeated
+// in a subtest, with a new harness. After three such runs it logs "not checked" and
+// passes. A case that fails is never repeated.
 //
 // Run leaves out the cases that test only the [dlm.Manager]; see [RunManager]. The
 // build tag "long" adds them, and makes the load tests longer.
@@ -134,7 +139,7 @@ func Run(t *testing.T, open func(t *testing.T) *Harness) {
 			if !c.saturates() {
 				t.Parallel()
 			}
-			report(t, c, c.check(t, open(t)))
+			c.repeatUntilChecked(t, maxRuns, func(t *testing.T) string { return c.test(t, open(t)) })
 		})
 	}
 }
@@ -158,25 +163,47 @@ func runInBubbles(t *testing.T, cases []Case, open func(t *testing.T) *Harness) 
 	for _, c := range cases {
 		t.Run(c.Name, func(t *testing.T) {
 			t.Parallel()
-			synctest.Test(t, func(t *testing.T) {
-				h := open(t)
-				h.virtual = true
-				report(t, c, c.check(t, h))
+			c.repeatUntilChecked(t, maxRuns, func(t *testing.T) (unchecked string) {
+				synctest.Test(t, func(t *testing.T) {
+					h := open(t)
+					h.virtual = true
+					unchecked = c.test(t, h)
+				})
+				return unchecked
 			})
 		})
 	}
 }
 
-func report(t *testing.T, c Case, err error) {
+// repeatUntilChecked calls test until it fails or makes all its checks, at most runs times.
+func (c Case) repeatUntilChecked(t *testing.T, runs int, test func(*testing.T) (unchecked string)) {
+	unchecked := test(t)
+	if unchecked == "" || t.Failed() {
+		return
+	}
+	if runs == 1 {
+		testskip.NotChecked(t, unchecked)
+		return
+	}
+	t.Logf("repeating the case: %s", unchecked)
+	// Harnesses and LivenessWindow recognize a case by the end of its test's name.
+	t.Run("repeat/"+c.Name, func(t *testing.T) { c.repeatUntilChecked(t, runs-1, test) })
+}
+
+// test runs the case once and reports a failure. If it could not make a check, it returns why.
+func (c Case) test(t *testing.T, h *Harness) (unchecked string) {
 	t.Helper()
-	if err != nil {
+	e := newEnv(t, h)
+	if err := c.check(e); err != nil {
 		t.Errorf("%v\n\nThis case checks %s.\nWhy it matters: %s.", err, c.Guarantee, c.Why)
 	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.unchecked
 }
 
 // check runs the case and returns what went wrong.
-func (c Case) check(t testing.TB, h *Harness) error {
-	e := newEnv(t, h)
+func (c Case) check(e *env) error {
 	err := e.protect(func() { c.run(e) })
 	return errors.Join(err, e.finish())
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/longtest"
+	"github.com/go-dlm/dlm/internal/testskip"
 )
 
 // opBytes is how many bytes stand for one operation.
@@ -20,6 +21,9 @@ const opBytes = 3
 // response with a model of the contract. The same seed gives the same operations. It
 // accepts any response that the contract allows. At most twice, it waits for all
 // grants and tickets to expire.
+//
+// If something may have expired during a slow call, it empties the store and starts again.
+// In the third run it logs such a call as "not checked", and continues after it.
 func Operations(t *testing.T, seed uint64, open func(t *testing.T) *Harness) {
 	t.Helper()
 	count := longtest.Pick(200, 400)
@@ -37,17 +41,7 @@ func Operations(t *testing.T, seed uint64, open func(t *testing.T) *Harness) {
 func operate(t testing.TB, h *Harness, script []byte) error {
 	e := newEnv(t, h)
 	o := newOperator(e)
-	err := e.protect(func() {
-		for len(script) >= opBytes {
-			err := e.protect(func() { o.step(script[0], script[1], script[2]) })
-			if o.took(); o.overran {
-				o.reset()
-			} else if err != nil {
-				panic(failure{err})
-			}
-			script = script[opBytes:]
-		}
-	})
+	err := e.protect(func() { o.play(script, maxRuns) })
 	if err != nil {
 		err = fmt.Errorf("%w\nafter:\n%s", err, strings.Join(o.log, "\n"))
 	}
@@ -94,6 +88,29 @@ func newOperator(e *env) *operator {
 	return o
 }
 
+// play runs a script until it has checked every response, at most runs times.
+func (o *operator) play(script []byte, runs int) {
+	o.steps = 0
+	for op := script; len(op) >= opBytes; op = op[opBytes:] {
+		err := o.protect(func() { o.step(op[0], op[1], op[2]) })
+		o.took()
+		if !o.overran {
+			if err != nil {
+				panic(failure{err})
+			}
+			continue
+		}
+		reason := fmt.Sprintf("a grant or ticket may have expired during the call at %v", o.model.now)
+		o.reset()
+		if runs > 1 {
+			o.t.Logf("repeating the operations: %s", reason)
+			o.play(script, runs-1)
+			return
+		}
+		testskip.NotChecked(o.t, reason)
+	}
+}
+
 // tick brings the model's clock up to date, after waiting until nothing is
 // about to end. Where time is exact there is no doubt.
 func (o *operator) tick() {
@@ -125,7 +142,6 @@ func (o *operator) took() {
 // reset empties the store and the model. It follows a call during which something
 // expired, because the model cannot tell which of the two came first.
 func (o *operator) reset() {
-	o.t.Logf("not checked: a grant or ticket may have expired during the call at %v", o.model.now)
 	for key := range o.model.keys {
 		for n := range opOwners {
 			o.clients[n%len(o.clients)].withdraw(key, fmt.Sprintf("o%d", n))

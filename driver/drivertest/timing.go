@@ -1,6 +1,9 @@
 package drivertest
 
-import "time"
+import (
+	"fmt"
+	"time"
+)
 
 // The suite treats time in one of two ways. In virtual time it checks when each
 // event happens, without tolerance. In real time it checks only order and state,
@@ -13,6 +16,10 @@ const instant = time.Nanosecond
 // cancelTimeout is how long, in real time, a call may continue after its context
 // has ended before the suite reports it as hung.
 const cancelTimeout = 5 * time.Second
+
+// maxRuns is how often a case runs if slow calls keep preventing one of its checks.
+// A case that fails is never repeated.
+const maxRuns = 3
 
 // exact reports whether the case can check times without tolerance: time is
 // virtual, and no backend call has taken any of it.
@@ -123,14 +130,16 @@ func (e *env) ticketLife() time.Duration { return e.props.LivenessWindow / 4 * 3
 // at start and lasts for ttl, or indefinitely if ttl is 0.
 //
 // If it may have expired before the steps ended, the contract allows any result.
-// beforeExpiry then logs that and returns false, and the caller must not rely on
-// the steps. This cannot happen in exact time, and does not excuse a hung call or
-// anything that the history rejects.
+// beforeExpiry then marks the case for a repeat and returns false, and the caller must
+// not rely on the steps. This cannot happen in exact time, and does not excuse a hung
+// call or anything that the history rejects.
 func (e *env) beforeExpiry(start time.Time, ttl time.Duration, steps func()) bool {
 	err := e.protect(steps)
 	took := time.Since(start)
 	if !e.exact() && ttl > 0 && took >= ttl-drift(ttl) && took < e.patience {
-		e.t.Logf("%snot checked: the calls took %v, so a lease or ticket of %v may have expired", caseLine(), took, ttl)
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		e.unchecked = fmt.Sprintf("%sthe calls took %v, so a lease or ticket of %v may have expired", caseLine(), took, ttl)
 		return false
 	}
 	if err != nil {

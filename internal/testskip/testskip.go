@@ -1,9 +1,12 @@
-// Package testskip skips tests for which the machine lacks something, such as a server or root.
+// Package testskip records what a run of the tests left out: tests for which the machine
+// lacks something, such as a server or root, and checks for which it was too slow.
 package testskip
 
 import (
+	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 )
 
@@ -25,11 +28,42 @@ func Skip(tb TB, reason string) {
 			tb.Fatalf("%s (%s is set, therefore this is not skipped)", reason, name)
 		}
 	}
-	f, err := os.OpenFile(os.Getenv("DLM_TEST_SKIPS"), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
-	if err == nil {
-		firstLine, _, _ := strings.Cut(reason, "\n")
-		fmt.Fprintln(f, firstLine)
-		_ = f.Close() // the list is only a notice
-	}
+	_ = record("DLM_TEST_SKIPS", reason) // the list is only a notice
 	tb.Skipf("%s", reason)
+}
+
+// Logger is the part of testing.TB that [NotChecked] needs.
+type Logger interface {
+	Helper()
+	Name() string
+	Logf(format string, args ...any)
+	Errorf(format string, args ...any)
+}
+
+// NotChecked logs that a test could not make one of its checks. The test goes on.
+//
+// It also adds a line to the file that DLM_TEST_UNCHECKED names. The test scripts print
+// that file, and .ci/nightly fails unless it is empty.
+func NotChecked(tb Logger, reason string) {
+	tb.Helper()
+	tb.Logf("not checked: %s", reason)
+	line := fmt.Sprintf("%s %s: %s", filepath.Base(os.Args[0]), tb.Name(), reason)
+	if err := record("DLM_TEST_UNCHECKED", line); err != nil {
+		tb.Errorf("recording a check that was not made: %v", err)
+	}
+}
+
+// record appends the first line of text to the file that an environment variable names, if any.
+func record(variable, text string) error {
+	path := os.Getenv(variable)
+	if path == "" {
+		return nil
+	}
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	firstLine, _, _ := strings.Cut(text, "\n")
+	_, err = fmt.Fprintln(f, firstLine)
+	return errors.Join(err, f.Close())
 }

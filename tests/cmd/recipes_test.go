@@ -9,6 +9,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/go-dlm/dlm/internal/testskip"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -44,8 +45,7 @@ func TestCronRecipes(t *testing.T) {
 		}
 	}
 	if _, err := exec.LookPath("systemd-analyze"); err != nil {
-		t.Log("systemd-analyze is not installed, so the syntax of the units is not checked")
-		return
+		testskip.Skip(t, "systemd-analyze is not installed")
 	}
 	verify := exec.CommandContext(t.Context(), "systemd-analyze", "verify",
 		writeFile(t, "nightly.service", find("nightly.service\n([^`]*)")), writeFile(t, "nightly.timer", find("nightly.timer\n([^`]*)")))

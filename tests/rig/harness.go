@@ -2,6 +2,7 @@ package rig
 
 import (
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -68,12 +69,14 @@ func Operations(t *testing.T, seeds uint64, open func(*testing.T) *drivertest.Ha
 }
 
 // LimitCases returns a function that blocks a test until fewer than n admitted
-// tests are running. A test may call it more than once.
+// tests are running. A test may call it more than once. A repeat of a conformance case
+// uses the place of its first run, which waits for it.
 func LimitCases(n int) (admit func(testing.TB)) {
 	slots := make(chan struct{}, n)
 	var admitted sync.Map
 	return func(tb testing.TB) {
-		if _, repeated := admitted.LoadOrStore(tb, true); !repeated {
+		name, _, _ := strings.Cut(tb.Name(), "/repeat/")
+		if _, repeated := admitted.LoadOrStore(name, true); !repeated {
 			slots <- struct{}{}
 			tb.Cleanup(func() { <-slots })
 		}
