@@ -20,7 +20,6 @@ type build struct {
 
 	mu       sync.Mutex
 	binaries map[string]func() (string, error) // by package
-	compiled sync.Map                          // has the packages that compile was called for
 }
 
 // newBuild replaces files, given by their path relative to root. root must be absolute.
@@ -61,18 +60,6 @@ func (b *build) command(ctx context.Context, name string, args ...string) *exec.
 	cmd.Env = append(os.Environ(), "GOFLAGS="+os.Getenv("GOFLAGS")+" "+noOptimisation+" -overlay="+b.overlay())
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 	return cmd
-}
-
-// compile fills the build cache for the tests of a package. It does not link them, because
-// the cache does not keep test binaries.
-func (b *build) compile(ctx context.Context, pkg string) error {
-	if _, done := b.compiled.LoadOrStore(pkg, true); done {
-		return nil
-	}
-	if out, err := b.command(ctx, "go", "list", "-test", "-export", pkg).CombinedOutput(); err != nil {
-		return fmt.Errorf("%w: %w\n%s", errBuild, err, out)
-	}
-	return nil
 }
 
 // testBinary builds the tests of a package once, and returns their path.

@@ -68,7 +68,7 @@ func (m mutant) client() (client, bool) {
 	return clients[i], true
 }
 
-// try is [runner.try] for a mutant of the client.
+// try is [runner.runMutated] for a mutant of the client.
 func (c client) try(ctx context.Context, root string, m mutant) (trial, error) {
 	dir, err := os.MkdirTemp("", "dlm-mutant-")
 	if err != nil {
@@ -104,10 +104,6 @@ func (c client) try(ctx context.Context, root string, m mutant) (trial, error) {
 // plant copies the client into dir, with the mutant. It leaves out what tools have generated,
 // and shares the installed packages.
 func (c client) plant(root, dir string, m mutant) error {
-	source, err := m.apply(root)
-	if err != nil {
-		return err
-	}
 	entries, err := os.ReadDir(filepath.Join(root, c.dir))
 	if err != nil {
 		return err
@@ -127,6 +123,13 @@ func (c client) plant(root, dir string, m mutant) error {
 		if err != nil {
 			return err
 		}
+	}
+	if m.file == "" {
+		return nil // a control run
+	}
+	source, err := m.apply(root)
+	if err != nil {
+		return err
 	}
 	return os.WriteFile(filepath.Join(dir, strings.TrimPrefix(m.file, c.dir)), []byte(source), 0o600)
 }

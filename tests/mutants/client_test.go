@@ -11,6 +11,11 @@ func TestOnlyAFailingTestCatchesAPythonMutant(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	r, err := newRunner(root, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(r.close)
 	for _, tt := range []struct {
 		name, new, test string
 		want            error
@@ -23,8 +28,7 @@ func TestOnlyAFailingTestCatchesAPythonMutant(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
 			m := mutant{tt.name, pythonSource + "_lease.py", "time.CLOCK_BOOTTIME", tt.new, pythonTests + "test_clock.py", tt.test}
-			c, _ := m.client()
-			if got, err := c.try(t.Context(), root, m); !errors.Is(err, tt.want) {
+			if got, err := r.try(t.Context(), m); !errors.Is(err, tt.want) {
 				t.Errorf("got %v, want %v\n%s", err, tt.want, got.output)
 			}
 		})

@@ -1,7 +1,7 @@
 // Command mutants checks that the tests catch planted bugs. Run it from the root
 // of the repository:
 //
-//	go run ./tests/mutants [-run REGEXP] [-v] [-compile]
+//	go run ./tests/mutants [-run REGEXP] [-v]
 //
 // A mutant replaces one piece of text in one file, and names a test that must
 // then fail. The file is replaced with the go command's -overlay flag, so the
@@ -16,9 +16,8 @@
 // of a package. It is planted in a temporary copy of that client.
 //
 // The command fails if a mutant survives, if its text does not occur exactly
-// once, if it does not compile, or if its test does not run. The tests have no
-// build tag, so `make test-all` runs each, and shows that it passes without
-// the mutant.
+// once, if it does not compile, or if its test does not run. It also runs each test
+// without a mutant, and fails unless the test then passes.
 //
 // Each area of the product has a file with a table of mutants. A new safety rule
 // gets a row there.

@@ -19,15 +19,14 @@ func main() {
 	pattern := flag.String("run", "", "try only the mutants whose name matches this regular expression")
 	verbose := flag.Bool("v", false, "print the output of the tests that catch a mutant")
 	parallel := flag.Int("p", runtime.GOMAXPROCS(0), "number of mutants to try at once")
-	compileOnly := flag.Bool("compile", false, "only compile the mutants, to fill the build cache")
 	flag.Parse()
-	if err := run(*pattern, *parallel, *verbose, *compileOnly); err != nil {
+	if err := run(*pattern, *parallel, *verbose); err != nil {
 		fmt.Fprintln(os.Stderr, "mutants:", err)
 		os.Exit(1)
 	}
 }
 
-func run(pattern string, parallel int, verbose, compileOnly bool) error {
+func run(pattern string, parallel int, verbose bool) error {
 	match, err := regexp.Compile(pattern)
 	if err != nil {
 		return fmt.Errorf("-run: %w", err)
@@ -50,17 +49,9 @@ func run(pattern string, parallel int, verbose, compileOnly bool) error {
 	if err != nil {
 		return err
 	}
-	defer r.shared.close()
+	defer r.close()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
-	if compileOnly {
-		for _, m := range selected {
-			if err := r.compile(ctx, m); err != nil {
-				return fmt.Errorf("%s: %w", m.name, err)
-			}
-		}
-		return nil
-	}
 
 	var (
 		group  errgroup.Group

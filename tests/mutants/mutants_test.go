@@ -53,6 +53,7 @@ func TestM(t *testing.T) {
 	panic("rescued")
 }
 func TestSkipped(t *testing.T) { t.Skip() }
+func TestBroken(t *testing.T) { t.Fail() }
 `,
 	} {
 		if err := os.WriteFile(filepath.Join(root, name), []byte(content), 0o600); err != nil {
@@ -77,6 +78,8 @@ func TestSkipped(t *testing.T) { t.Skip() }
 			{mutant{"survives beside recover", "m.go", "_ = recover()", "_ = recover() != nil", ".", "TestM"}, errSurvived, true},
 			{mutant{"test was renamed", "m.go", "return 2", "return 0", ".", "TestGone"}, errNoTest, true},
 			{mutant{"test is skipped", "m.go", "return 2", "return 0", ".", "TestSkipped"}, errNoTest, true},
+			{mutant{"test fails anyway", "m.go", "return 3", "return 0", ".", "TestBroken"}, errControl, false},
+			{mutant{"test of a constant fails anyway", "m.go", "limit = 6", "limit = 7", ".", "TestBroken"}, errControl, false},
 			{mutant{"crashes before the tests", "m.go", "_ = 4", "panic(4)", ".", "TestM"}, errNoResult, true},
 		},
 		{
@@ -92,7 +95,7 @@ func TestSkipped(t *testing.T) { t.Skip() }
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(r.shared.close)
+		t.Cleanup(r.close)
 		for _, tt := range rows {
 			t.Run(tt.name, func(t *testing.T) {
 				if got, err := r.try(t.Context(), tt.mutant); !errors.Is(err, tt.want) || got.ownBuild != tt.ownBuild {

@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 )
 
 var (
@@ -16,6 +17,7 @@ var (
 	errNoResult = errors.New("the test binary failed, but no test did")
 	errTimeout  = errors.New("the test hangs instead of failing")
 	errBuild    = errors.New("does not compile")
+	errControl  = errors.New("the test does not pass without the mutant")
 )
 
 // A trial is the result of running a mutant's test.
@@ -27,8 +29,12 @@ type trial struct {
 
 // A runner tries mutants. Those that fit behind a switch share one build.
 type runner struct {
-	shared   *build
-	switched map[string]bool // by name
+	shared    *build
+	switched  map[string]bool // by name
+	unchanged *build
+
+	mu       sync.Mutex
+	controls map[mutant]func() (trial, error) // the runs of tests without a mutant
 }
 
 func newRunner(root string, mutants []mutant) (*runner, error) {
@@ -51,14 +57,70 @@ func newRunner(root string, mutants []mutant) (*runner, error) {
 		}
 	}
 	shared, err := newBuild(root, files)
-	return &runner{shared, switched}, err
+	if err != nil {
+		return nil, err
+	}
+	unchanged, err := newBuild(root, nil)
+	if err != nil {
+		shared.close()
+		return nil, err
+	}
+	controls := make(map[mutant]func() (trial, error))
+	return &runner{shared: shared, switched: switched, unchanged: unchanged, controls: controls}, nil
 }
 
-// try runs the mutant's test. It returns an error unless the test fails.
+func (r *runner) close() {
+	r.shared.close()
+	r.unchanged.close()
+}
+
+// try returns an error unless the mutant's test fails with the mutant and passes without it.
+func (r *runner) try(ctx context.Context, m mutant) (trial, error) {
+	t, err := r.runMutated(ctx, m)
+	if err != nil {
+		return t, err
+	}
+	control, err := r.control(ctx, m)
+	switch {
+	case errors.Is(err, errSurvived):
+		return t, nil
+	case err == nil:
+		return control, fmt.Errorf("%w: %s failed", errControl, control.caughtBy)
+	}
+	return control, fmt.Errorf("%w: %w", errControl, err)
+}
+
+// control runs the mutant's test without the mutant, and returns errSurvived if it passes.
+// Mutants with the same test share one run.
+func (r *runner) control(ctx context.Context, m mutant) (trial, error) {
+	none := mutant{pkg: m.pkg, test: m.test}
+	r.mu.Lock()
+	if r.controls[none] == nil {
+		r.controls[none] = sync.OnceValues(func() (trial, error) { return r.runUnchanged(ctx, none) })
+	}
+	run := r.controls[none]
+	r.mu.Unlock()
+	return run()
+}
+
+// runUnchanged runs the test of a mutant that has no name and no file. It uses the shared
+// build with all switches off, unless another mutant has broken that build.
+func (r *runner) runUnchanged(ctx context.Context, none mutant) (trial, error) {
+	if c, ok := none.client(); ok {
+		return c.try(ctx, r.shared.root, none)
+	}
+	t, err := none.runTest(ctx, r.shared)
+	if errors.Is(err, errBuild) {
+		return none.runTest(ctx, r.unchanged)
+	}
+	return t, err
+}
+
+// runMutated runs the mutant's test. It returns an error unless the test fails.
 //
 // A mutant that the shared build does not catch gets its own. Another mutant may have
 // broken the shared one, or a child process may not have inherited the switch.
-func (r *runner) try(ctx context.Context, m mutant) (trial, error) {
+func (r *runner) runMutated(ctx context.Context, m mutant) (trial, error) {
 	if c, ok := m.client(); ok {
 		return c.try(ctx, r.shared.root, m)
 	}
@@ -75,22 +137,6 @@ func (r *runner) try(ctx context.Context, m mutant) (trial, error) {
 	t, err := m.runTest(ctx, own)
 	t.ownBuild = true
 	return t, err
-}
-
-// compile leaves the packages of the mutant's test in the build cache.
-func (r *runner) compile(ctx context.Context, m mutant) error {
-	if _, ok := m.client(); ok {
-		return nil // nothing is cached
-	}
-	b := r.shared
-	if !r.switched[m.name] {
-		var err error
-		if b, err = m.ownBuild(b.root); err != nil {
-			return err
-		}
-		defer b.close()
-	}
-	return b.compile(ctx, m.pkg)
 }
 
 func (m mutant) ownBuild(root string) (*build, error) {
@@ -110,6 +156,8 @@ func (m mutant) runTest(ctx context.Context, b *build) (trial, error) {
 		"-test.failfast", "-test.parallel=16", "-test.timeout=3m", "-test.run="+m.test)
 	cmd.Dir = filepath.Join(b.root, m.pkg)
 	cmd.Env = append(cmd.Env, "PWD="+cmd.Dir, "DLM_TEST_REQUIRE=all", switchVariable+"="+m.name)
+	// A check that was not made lets the mutant survive, so it needs no report of its own.
+	cmd.Env = append(cmd.Env, "DLM_TEST_UNCHECKED=")
 	out, err := cmd.CombinedOutput()
 	if ctx.Err() != nil {
 		return trial{}, ctx.Err()
