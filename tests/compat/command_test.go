@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -78,9 +79,9 @@ type job struct {
 	granted chan int64 // delivers 0 if the job ended without the lock
 }
 
-func (c command) start(t *testing.T) *job {
+func (c command) start(t *testing.T, flags ...string) *job {
 	t.Helper()
-	cmd := c.exec(t, "run", key, "--", "sh", "-c", "echo $DLM_TOKEN; cat")
+	cmd := c.exec(t, slices.Concat([]string{"run"}, flags, []string{key, "--", "sh", "-c", "echo $DLM_TOKEN; exec cat"})...)
 	stdin, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
