@@ -2,11 +2,12 @@
 # Compares the working tree with each supported release: the Go API, the .proto files, the
 # commands side by side on every store and journal, upgrades of the daemon, and the Python
 # and TypeScript clients.
-# Arguments go to go test.
+# Usage: compat.sh TEST-COMMAND...; it adds the flags that name the releases. See make compat.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 root=$PWD
-releases=(5bd436e 064949a 7b5c4ac)
+releases=(5bd436e 064949a 7b5c4ac 07d95f15)
+: "${1:?is missing: run make compat}"
 
 # A fixed path keeps the releases' packages in the build cache.
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/dlm-releases
@@ -39,5 +40,5 @@ done
 status=0
 GOWORK=off go -C tools build -o "$root/bin/" ./breaking
 bin/breaking . "${sources[@]}" || status=1
-scripts/go-test.sh -tags compat -count 1 -timeout 10m ./tests/compat "$@" "${commands[@]}"
+"$@" "${commands[@]}"
 exit $status

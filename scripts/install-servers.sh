@@ -74,6 +74,7 @@ chromium        chromium
 chromedriver    chromium-driver
 curl            curl
 less            less
+shellcheck      shellcheck
 python3         python3
 promtool        prometheus
 nft             nftables

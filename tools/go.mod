@@ -7,6 +7,7 @@ go 1.26.4
 tool (
 	github.com/goreleaser/nfpm/v2/cmd/nfpm
 	github.com/mgechev/revive
+	github.com/rhysd/actionlint/cmd/actionlint
 	honnef.co/go/tools/cmd/staticcheck
 	mvdan.cc/gofumpt
 )
@@ -19,6 +20,14 @@ require (
 	go.augendre.info/fatcontext v0.10.1
 	golang.org/x/mod v0.41.0
 	golang.org/x/tools v0.51.0
+)
+
+require (
+	github.com/bmatcuk/doublestar/v4 v4.8.0 // indirect
+	github.com/mattn/go-shellwords v1.0.12 // indirect
+	github.com/rhysd/actionlint v1.7.7 // indirect
+	github.com/robfig/cron/v3 v3.0.1 // indirect
+	gopkg.in/yaml.v3 v3.0.1 // indirect
 )
 
 require (

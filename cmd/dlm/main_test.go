@@ -46,7 +46,7 @@ func TestMain(m *testing.M) {
 // binary returns the path of dlm. The first call builds it and [proctest.Program], so
 // tests in virtual time need no build.
 //
-// Only `make test-long` builds them with the race detector, which makes each of the
+// Only the build tag "long" builds them with the race detector, which makes each of the
 // many process starts several times as expensive.
 var binary = sync.OnceValue(func() string {
 	path := filepath.Join(programDir, "dlm")

@@ -1,6 +1,6 @@
 // The oldest versions that the libraries of a release require. A module that is not
 // listed keeps its version from the main go.mod. After lowering one, run
-// `make test-oldest`.
+// `.ci/nightly oldest`.
 //
 // These are not lowered:
 //
