@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 )
 
@@ -77,7 +78,7 @@ func (r *request) acquireHandle(ctx context.Context, asJSON bool) error {
 	if err != nil {
 		return output(errors.Join(err, r.manager.ReleaseHandle(ctx, h))) // nobody has the handle
 	}
-	r.notice("acquired %s (token %d); it expires in %v unless you run dlm extend", r.name, h.Token, h.TTL)
+	r.Notice("acquired %s (token %d); it expires in %v unless you run dlm extend", r.name, h.Token, h.TTL)
 	return nil
 }
 
@@ -118,7 +119,7 @@ func (a *app) withHandle(ctx context.Context, h dlm.Handle, fn func(context.Cont
 		err := fn(ctx, m)
 		if errors.Is(err, dlm.ErrLost) {
 			return exitWith(exitLost, "the lock on %s (token %d) is not held in %v: it expired, was released, "+
-				"or was acquired with another --backend", quote(h.Key), h.Token, store)
+				"or was acquired with another --backend", display.Quote(h.Key), h.Token, store)
 		}
 		return err
 	})

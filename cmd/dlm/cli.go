@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/go-dlm/dlm/clockskew"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 )
 
 // Main is the command. Its fields are what it uses of its surroundings, except
@@ -125,11 +126,17 @@ func (a *app) say(format string, args ...any) { a.writeErr(a.message(format, arg
 // message formats one line that has no secrets and no control characters.
 func (a *app) message(format string, args ...any) string {
 	text := a.redact(fmt.Sprintf(format, args...))
-	return "dlm: " + printable(strings.NewReplacer("\n\t", " ", "\n", "; ", "\t", " ").Replace(text))
+	return "dlm: " + display.Printable(strings.NewReplacer("\n\t", " ", "\n", "; ", "\t", " ").Replace(text))
 }
 
 func (a *app) writeErr(text string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	fmt.Fprint(a.Err, text)
+}
+
+// console describes standard error for a [display.Messenger].
+func (a *app) console() display.Console {
+	term, _ := a.LookupEnv("TERM")
+	return display.Console{Format: a.message, Write: a.writeErr, Redraw: a.Err == os.Stderr && term != "dumb"}
 }

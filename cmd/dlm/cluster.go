@@ -13,6 +13,7 @@ import (
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 	"github.com/go-dlm/dlm/api/dlm/v1/dlmv1connect"
 	"github.com/go-dlm/dlm/backends/remotelock"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/daemon"
@@ -102,7 +103,7 @@ func (c *clusterCLI) add() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return c.call(cmd, func(ctx context.Context, api clusterAPI) (string, error) {
 				res, err := api.AddMember(ctx, &dlmv1.AddMemberRequest{Address: args[0]})
-				return fmt.Sprintf("added %s as member %s", quote(args[0]), res.GetMember().GetId()), err
+				return fmt.Sprintf("added %s as member %s", display.Quote(args[0]), res.GetMember().GetId()), err
 			})
 		},
 	}
@@ -116,7 +117,7 @@ func (c *clusterCLI) remove() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return c.call(cmd, func(ctx context.Context, api clusterAPI) (string, error) {
 				_, err := api.RemoveMember(ctx, &dlmv1.RemoveMemberRequest{Member: args[0]})
-				return "removed " + quote(args[0]), err
+				return "removed " + display.Quote(args[0]), err
 			})
 		},
 	}

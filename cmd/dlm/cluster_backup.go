@@ -16,6 +16,7 @@ import (
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
 	"github.com/go-dlm/dlm/backends/raftlock"
 	"github.com/go-dlm/dlm/backends/remotelock"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/internal/daemon"
 )
 
@@ -57,7 +58,7 @@ asked, and the most advanced state is saved.`,
 }
 
 func describeSaved(path string, backup raftlock.Backup, whyStale string) string {
-	message := "saved the snapshot to " + quote(path)
+	message := "saved the snapshot to " + display.Quote(path)
 	if backup.Source.Stale {
 		message += "; it is possibly stale: " + whyStale
 	}
@@ -69,11 +70,11 @@ func explainSave(path string, err error) error {
 		return exitWith(exitStore, "%w", err)
 	}
 	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
-		return exitWith(exitInternal, "cannot write %s: %w", quote(path), pathErr.Err)
+		return exitWith(exitInternal, "cannot write %s: %w", display.Quote(path), pathErr.Err)
 	}
 	if err != nil && strings.Contains(err.Error(), "has no backup") { // the API has no code for it
 		return exitWith(exitStore, "no node that responds has the cluster's state: %s. Start a surviving member and list it in --backend, "+
-			"read its directory with --data-dir, or use an earlier backup", printable(strings.ReplaceAll(err.Error(), "\n", "; ")))
+			"read its directory with --data-dir, or use an earlier backup", display.Printable(strings.ReplaceAll(err.Error(), "\n", "; ")))
 	}
 	return err
 }
@@ -131,7 +132,7 @@ func restoreBackup(ctx context.Context, api clusterAPI, backup raftlock.Backup) 
 	if paused <= delay {
 		return message + delay.String(), nil
 	}
-	return message + round(paused).String() + "; an earlier restore set that pause, and dlm cluster shorten-pause shortens it", nil
+	return message + display.Round(paused).String() + "; an earlier restore set that pause, and dlm cluster shorten-pause shortens it", nil
 }
 
 func (c *clusterCLI) shortenPause() *cobra.Command {
@@ -148,7 +149,7 @@ All members must be running. The call is written to the audit log.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var value durationValue
 			if err := value.Set(args[0]); err != nil {
-				return usageError("TIME is %s, %w", quote(args[0]), err)
+				return usageError("TIME is %s, %w", display.Quote(args[0]), err)
 			}
 			remaining := time.Duration(value)
 			return c.call(cmd, func(ctx context.Context, api clusterAPI) (string, error) {
@@ -159,9 +160,9 @@ All members must be running. The call is written to the audit log.`,
 				case before == 0:
 					return "grants are not paused", err
 				case before <= remaining:
-					return fmt.Sprintf("the pause is unchanged: it ends in %v", round(before)), err
+					return fmt.Sprintf("the pause is unchanged: it ends in %v", display.Round(before)), err
 				default:
-					return fmt.Sprintf("shortened the pause from %v to %v", round(before), remaining), err
+					return fmt.Sprintf("shortened the pause from %v to %v", display.Round(before), remaining), err
 				}
 			})
 		},

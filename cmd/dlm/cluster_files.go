@@ -14,6 +14,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/internal/daemon/clusterdir"
 	"github.com/go-dlm/dlm/internal/setting/settingflag"
 )
@@ -31,13 +32,13 @@ type instructions struct {
 }
 
 func (s *instructions) comment(format string, args ...any) {
-	s.lines = append(s.lines, "# "+printable(fmt.Sprintf(format, args...)))
+	s.lines = append(s.lines, "# "+display.Printable(fmt.Sprintf(format, args...)))
 }
 
 func (s *instructions) command(args ...string) {
 	for i, arg := range args {
 		if !strings.HasPrefix(arg, "--") { // paths are absolute, and names begin with a letter or digit
-			args[i] = shellQuote(arg)
+			args[i] = display.ShellQuote(arg)
 		}
 	}
 	s.lines = append(s.lines, "dlm "+strings.Join(args, " "))
@@ -171,7 +172,7 @@ func (c *clusterCLI) addClient() *cobra.Command {
 			return c.changeFiles(cmd, args[0], operation, func(s *instructions) {
 				s.copyAndReload()
 				s.comment("The client needs %s and %s:", s.dir.CAFile(), s.dir.TokenFile(client.Name))
-				s.lines = append(s.lines, "export DLM_BACKEND="+shellQuote(s.dir.URL(s.Cluster, client.Name)))
+				s.lines = append(s.lines, "export DLM_BACKEND="+display.ShellQuote(s.dir.URL(s.Cluster, client.Name)))
 			})
 		},
 	}

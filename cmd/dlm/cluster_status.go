@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	dlmv1 "github.com/go-dlm/dlm/api/dlm/v1"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/internal/apiconv"
 )
 
@@ -68,9 +69,9 @@ func (c *clusterCLI) status() *cobra.Command {
 func statusProblem(s *dlmv1.StatusResponse) string {
 	switch {
 	case s.LeaderId != "":
-		return printable(s.Problem)
+		return display.Printable(s.Problem)
 	case s.Problem != "":
-		return "no leader is known, and " + printable(s.Problem)
+		return "no leader is known, and " + display.Printable(s.Problem)
 	case len(s.Members) == 0:
 		return "the cluster has no leader: this node has not joined one; ask the other nodes"
 	}
@@ -114,18 +115,18 @@ func clusterToJSON(s *dlmv1.StatusResponse) clusterJSON {
 }
 
 func writeClusterTable(w io.Writer, s *dlmv1.StatusResponse) error {
-	fmt.Fprintf(w, "cluster %s: term %d, %d held, %d waiting\n", quote(s.ClusterId), s.Term, s.Locks, s.Waiters)
+	fmt.Fprintf(w, "cluster %s: term %d, %d held, %d waiting\n", display.Quote(s.ClusterId), s.Term, s.Locks, s.Waiters)
 	if paused := s.GrantsPaused.AsDuration(); paused > 0 {
 		fmt.Fprintf(w, "grants are paused for %v, while an earlier cluster's leases run out; "+
-			"if none of its holders can still be working, `dlm cluster shorten-pause 0s` ends the pause\n", round(paused))
+			"if none of its holders can still be working, `dlm cluster shorten-pause 0s` ends the pause\n", display.Round(paused))
 	}
 	t := newTable(w, "NAME", "ID", "PEER ADDRESS", "ROLE", "LAG", "STATE")
 	for _, m := range s.Members {
 		lag, state := strconv.FormatUint(m.Lag, 10), "up"
 		if !m.Reachable {
-			lag, state = "-", "unreachable: "+printable(m.Error)
+			lag, state = "-", "unreachable: "+display.Printable(m.Error)
 		}
-		t.row(cmp.Or(printable(m.Name), "-"), quote(m.Id), cmp.Or(printable(m.Address), "-"), memberRole(m), lag, state)
+		t.row(cmp.Or(display.Printable(m.Name), "-"), display.Quote(m.Id), cmp.Or(display.Printable(m.Address), "-"), memberRole(m), lag, state)
 	}
 	return t.flush()
 }

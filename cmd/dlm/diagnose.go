@@ -7,34 +7,17 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/internal/backend/connerr"
 	"github.com/go-dlm/dlm/internal/certs"
 )
-
-// libraryPrefix matches the parts of an error chain that only name a Go package
-// or an error class.
-var libraryPrefix = regexp.MustCompile(`\b(dlm: (invalid argument: |request not applied: )?|(pg|sqlite)journal: |(redis|pg|mysql|etcd|consul|kube|zk|sqlite)lock: )`)
-
-// ttlAboveLimit matches the Redis backends' refusal of a TTL, which names a Go option.
-var ttlAboveLimit = regexp.MustCompile(`\bttl is (\S+), must be at most \w*Options\.MaxTTL[^,]*, (\S+)`)
-
-// plainError returns the text of a library error for an operator.
-func plainError(err error) string {
-	if op, ok := errors.AsType[*dlm.Error](err); ok {
-		err = op.Err
-	}
-	text := libraryPrefix.ReplaceAllString(err.Error(), "")
-	text = ttlAboveLimit.ReplaceAllString(text, "the TTL is $1, must be at most $2; lower --ttl, or raise max_ttl in the URL of every client")
-	return strings.ReplaceAll(text, context.DeadlineExceeded.Error(), "timed out")
-}
 
 func isTimeout(err error) bool {
 	timeout, ok := errors.AsType[net.Error](err)
@@ -48,7 +31,7 @@ func isTimeout(err error) bool {
 // server that is reachable does not serve, so its message is kept for such a server.
 func explain(ctx context.Context, store *dlmurl.Store, err error) string {
 	if errors.Is(err, dlm.ErrInvalid) || isBusy(err) {
-		return plainError(err) // the server responded
+		return display.PlainError(err) // the server responded
 	}
 	failures, unfinished := probeAll(ctx, store), err == nil
 	unreachable := len(failures) > 0 && len(failures) == len(store.Addrs)
@@ -63,14 +46,14 @@ func explain(ctx context.Context, store *dlmurl.Store, err error) string {
 	const silence = "the server accepts connections but does not respond"
 	switch closed := connerr.ClosedByPeer(err); {
 	case closed && store.TLS == nil && !unreachable:
-		causes = append(causes, "the server closed the connection ("+plainError(err)+"); check whether it requires TLS")
+		causes = append(causes, "the server closed the connection ("+display.PlainError(err)+"); check whether it requires TLS")
 	case closed, isStoreFault(err), inconclusive && err != nil:
-		causes = append(causes, plainError(err))
+		causes = append(causes, display.PlainError(err))
 	case unreachable:
 	case unfinished && errors.Is(err, context.DeadlineExceeded):
-		causes = append(causes, silence+" ("+plainError(err)+")")
+		causes = append(causes, silence+" ("+display.PlainError(err)+")")
 	case err != nil:
-		causes = append(causes, plainError(err))
+		causes = append(causes, display.PlainError(err))
 	case store.File != "":
 		causes = append(causes, "the file is busy")
 	default:
@@ -128,11 +111,11 @@ func probeAddr(ctx context.Context, store *dlmurl.Store, addr string) error {
 	case store.TLS == nil, err == nil:
 		return nil
 	case store.Name == "kubernetes": // the URL has no TLS settings
-		return fmt.Errorf("TLS handshake with %s failed (%s); check the API server and the kubeconfig", addr, plainError(err))
+		return fmt.Errorf("TLS handshake with %s failed (%s); check the API server and the kubeconfig", addr, display.PlainError(err))
 	case untrusted:
 		return fmt.Errorf("TLS handshake with %s failed (%v); check the URL's ca and server_name parameters", addr, err)
 	}
-	failure := fmt.Errorf("TLS handshake with %s failed (%s); if the port is plaintext, use the scheme without TLS", addr, plainError(err))
+	failure := fmt.Errorf("TLS handshake with %s failed (%s); if the port is plaintext, use the scheme without TLS", addr, display.PlainError(err))
 	if connerr.ClosedByPeer(err) || isTimeout(err) {
 		return inconclusiveProbe{failure}
 	}

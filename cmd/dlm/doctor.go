@@ -11,6 +11,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/clockskew"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/internal/sqlitefile"
 )
@@ -202,12 +203,12 @@ func (a *app) printFindings(findings []dlm.Finding) error {
 	var b strings.Builder
 	for i, f := range findings {
 		for j, cell := range rows[i] {
-			fmt.Fprintf(&b, "%-*s  ", width[j], printable(cell))
+			fmt.Fprintf(&b, "%-*s  ", width[j], display.Printable(cell))
 		}
-		b.WriteString(printable(f.Detail) + "\n")
+		b.WriteString(display.Printable(f.Detail) + "\n")
 		indent := "    fix: "
 		for line := range strings.Lines(f.Fix) {
-			b.WriteString(indent + printable(strings.TrimSuffix(line, "\n")) + "\n")
+			b.WriteString(indent + display.Printable(strings.TrimSuffix(line, "\n")) + "\n")
 			indent = "         "
 		}
 	}

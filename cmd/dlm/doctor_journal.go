@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timespec"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/history"
@@ -34,7 +35,7 @@ func (a *app) checkJournal(ctx context.Context, store *dlmurl.Store) []dlm.Findi
 		case errors.Is(err, history.ErrNoJournal):
 			f.Severity, f.Detail = dlm.SeverityUnknown, j.String()+" does not exist yet; the first hold creates it, unless create_schema is false"
 		default:
-			f.Severity, f.Detail = dlm.SeverityWarning, "holds are not recorded ("+j.String()+"): "+plainError(err)
+			f.Severity, f.Detail = dlm.SeverityWarning, "holds are not recorded ("+j.String()+"): "+display.PlainError(err)
 			f.Fix = "repair the journal, or set DLM_JOURNAL to another one or to off"
 		}
 	case isDaemon(store):

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 )
 
 // The exit codes of dlm itself. They are those of sysexits.h where it has one;
@@ -102,7 +103,7 @@ func classify(err error) error {
 	if err == nil || errors.As(err, new(*exitError)) {
 		return err
 	}
-	return exitWith(codeOf(err), "%s", plainError(err))
+	return exitWith(codeOf(err), "%s", display.PlainError(err))
 }
 
 // busyChecks recognize the refusals of a store that works but has too much to do. The

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 )
 
 func (a *app) getCommand() *cobra.Command {
@@ -49,7 +50,7 @@ func (a *app) show(info *dlm.LockInfo) error {
 	fmt.Fprintln(a.Out)
 	t = newTable(a.Out, "WAITER", "MODE", "WAITING")
 	for _, w := range info.Waiters {
-		t.row(quote(w.Owner), w.Mode.String(), round(w.Waiting).String())
+		t.row(display.Quote(w.Owner), w.Mode.String(), display.Round(w.Waiting).String())
 	}
 	return t.flush()
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timespec"
 	"github.com/go-dlm/dlm/history"
 )
@@ -133,7 +134,7 @@ func checkTimeQuoted(line, args []string, now time.Time) error {
 		for n := len(rest); n > 0; n-- {
 			text := value + " " + strings.Join(rest[:n], " ")
 			if _, err := timespec.Parse(text, now); err == nil && slices.Contains(args, rest[0]) {
-				return usageError("put the time in quotes, as in %s %s, or put KEY before the flags", flag, shellQuote(text))
+				return usageError("put the time in quotes, as in %s %s, or put KEY before the flags", flag, display.ShellQuote(text))
 			}
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timespec"
 	"github.com/go-dlm/dlm/history"
 	"github.com/go-dlm/dlm/internal/sharing"
@@ -57,7 +58,7 @@ func (r *historyReport) writeTable(b *strings.Builder, holds ...history.Hold) {
 	// The columns whose width users control come after the outcome and the exit code.
 	t := newTable(b, "START", "DURATION", "EXIT", "OUTCOME", "KEY", "HOLDER", "MODE", "TOKEN", "WAITED", "REASON")
 	for _, h := range holds {
-		start, duration, waited := r.format(h.Start), round(r.duration(h)).String(), round(h.Waited).String()
+		start, duration, waited := r.format(h.Start), display.Round(r.duration(h)).String(), display.Round(h.Waited).String()
 		switch {
 		case h.StartUnknown:
 			start, duration, waited = "before "+start, "-", "-"
@@ -70,7 +71,7 @@ func (r *historyReport) writeTable(b *strings.Builder, holds ...history.Hold) {
 		if h.Permits > 1 {
 			mode = fmt.Sprintf("%s(%d)", mode, h.Permits)
 		}
-		t.row(start, duration, describeExit(h), describeOutcome(h), quote(redactKey(h.Key)), quote(h.Owner),
+		t.row(start, duration, describeExit(h), describeOutcome(h), display.Quote(redactKey(h.Key)), display.Quote(h.Owner),
 			mode, strconv.FormatInt(h.Token, 10), waited, describeReason(h))
 	}
 	_ = t.flush() // a Builder does not fail
@@ -85,7 +86,7 @@ func modeOf(h history.Hold) string {
 }
 
 func describeOutcome(h history.Hold) string {
-	text := printable(string(h.Outcome))
+	text := display.Printable(string(h.Outcome))
 	switch {
 	case h.Planned && h.Outcome == history.Expired:
 		return text + " as planned"
@@ -117,7 +118,7 @@ func describeReason(h history.Hold) string {
 	if h.Reason != "" {
 		parts = append(parts, h.Reason)
 	}
-	return cmp.Or(printable(strings.Join(parts, ": ")), "-")
+	return cmp.Or(display.Printable(strings.Join(parts, ": ")), "-")
 }
 
 // duration returns how long a hold lasted, or has lasted so far.
@@ -136,7 +137,7 @@ func (r *historyReport) emptyNote() string {
 	case q.Key == "" || q.Holder != "" || q.Lost:
 		return "No hold matches."
 	default:
-		return "Nobody held " + quote(redactKey(q.Key)) + "."
+		return "Nobody held " + display.Quote(redactKey(q.Key)) + "."
 	}
 }
 
@@ -152,7 +153,7 @@ func (r *historyReport) gapNotes() (notes []string) {
 		if i == maxGapLines {
 			return append(notes, fmt.Sprintf("Earlier gaps: %d; --json lists them.", len(r.page.Gaps)-i))
 		}
-		text := "Gap " + r.period(g.From, g.To) + ": " + cmp.Or(gapCauses[g.Kind], printable(string(g.Kind)))
+		text := "Gap " + r.period(g.From, g.To) + ": " + cmp.Or(gapCauses[g.Kind], display.Printable(string(g.Kind)))
 		if g.Holds > 0 {
 			text += fmt.Sprintf(" (%d, of all keys)", g.Holds)
 		}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/history"
@@ -48,7 +49,7 @@ func (a *app) withJournal(ctx context.Context, j *journal, fn func(context.Conte
 	if err == nil || errors.As(err, new(*exitError)) {
 		return err
 	}
-	return exitWith(exitStore, "cannot read the history (%v): %s", j, plainError(err))
+	return exitWith(exitStore, "cannot read the history (%v): %s", j, display.PlainError(err))
 }
 
 // History implements [history.Reader]. It creates nothing.
@@ -78,7 +79,7 @@ func (a *app) withDaemonHistory(ctx context.Context, store *dlmurl.Store, fn fun
 	}
 	err = fn(ctx, timedReader{reader, a.connectTimeout})
 	if errors.Is(err, errors.ErrUnsupported) {
-		return usageError("%v: %s", store, strings.TrimPrefix(plainError(err), errors.ErrUnsupported.Error()+": "))
+		return usageError("%v: %s", store, strings.TrimPrefix(display.PlainError(err), errors.ErrUnsupported.Error()+": "))
 	}
 	return storeError(ctx, store, err)
 }

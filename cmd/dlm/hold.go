@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 )
 
 // minClaimWindow leaves time to connect, however short --min-hold is.
@@ -21,7 +22,7 @@ func (j *job) beginMinHold(ctx context.Context) error {
 	// A host that was cut off can find the key free after another host's hold.
 	if took := j.lock.AcquiredAt.Sub(j.began); j.opts.acq.NoWait && took > max(hold/3*2, minClaimWindow) {
 		return exitWith(exitStore, "%v took %v to grant the lock, over two thirds of --min-hold, "+
-			"so another host may have run the job already", j.store, round(took))
+			"so another host may have run the job already", j.store, display.Round(took))
 	}
 	if hold > j.lock.TTL/3*2 {
 		// Let the hold survive a crash of dlm. Where the store cannot, renewals
@@ -45,7 +46,7 @@ func (j *job) releaseAfterMinHold(ctx context.Context) error {
 	case err == nil, errors.Is(err, dlm.ErrLost):
 		return err
 	case j.lock.Err() != nil:
-		j.say("warning: cannot confirm --min-hold for %s: %s; another host may run the job again", j.name, plainError(err))
+		j.Say("warning: cannot confirm --min-hold for %s: %s; another host may run the job again", j.name, display.PlainError(err))
 		return nil
 	}
 	// Find out whether the lock was lost while the command ran, as a release would.
@@ -53,10 +54,10 @@ func (j *job) releaseAfterMinHold(ctx context.Context) error {
 		return err
 	}
 	if !j.stayUntil(ctx, end) {
-		j.say("warning: %s ends %v before --min-hold; another host may run the job again", j.name, round(time.Until(end)))
+		j.Say("warning: %s ends %v before --min-hold; another host may run the job again", j.name, display.Round(time.Until(end)))
 	}
 	if err := j.release(); err != nil {
-		j.say("warning: releasing %s after --min-hold: %s", j.name, plainError(err))
+		j.Say("warning: releasing %s after --min-hold: %s", j.name, display.PlainError(err))
 	}
 	return nil
 }
@@ -67,7 +68,7 @@ func (j *job) stayUntil(ctx context.Context, end time.Time) bool {
 	if j.interrupted || j.diedOfCtrlC {
 		return false
 	}
-	j.notice("the command has finished; keeping %s for %v more (--min-hold)", j.name, round(time.Until(end)))
+	j.Notice("the command has finished; keeping %s for %v more (--min-hold)", j.name, display.Round(time.Until(end)))
 	over := time.After(time.Until(end))
 	for {
 		select {

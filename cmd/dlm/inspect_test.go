@@ -320,31 +320,6 @@ func TestCompletion(t *testing.T) {
 	}
 }
 
-func TestQuote(t *testing.T) {
-	t.Parallel()
-	for in, want := range map[string]string{
-		"":              `""`,
-		"-":             `"-"`,
-		"plain:key/1":   "plain:key/1",
-		"größe":         "größe",
-		"with space":    `"with space"`,
-		"tab\t":         `"tab\t"`,
-		"\x1b[2J":       `"\x1b[2J"`,
-		"back\\slash":   `"back\\slash"`,
-		`"quoted"`:      `"\"quoted\""`,
-		"rtl\u202eevil": `"rtl\u202eevil"`,
-	} {
-		if got := quote(in); got != want {
-			t.Errorf("quote(%q) = %s, want %s", in, got, want)
-		}
-	}
-	for in, want := range map[string]string{"k": "k", "a b": "'a b'", "it's": `'it'\''s'`, "$x": "'$x'", "-x": "'-x'", "": "''", "\n": `"\n"`} {
-		if got := shellQuote(in); got != want {
-			t.Errorf("shellQuote(%q) = %s, want %s", in, got, want)
-		}
-	}
-}
-
 // What is wrong with the command line is said before anything is opened.
 func TestUsage(t *testing.T) {
 	t.Parallel()

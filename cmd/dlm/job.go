@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/stop"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
@@ -95,18 +96,18 @@ func (j *job) run(ctx context.Context) error {
 		return beforeStart(err)
 	}
 	if j.item != "" {
-		j.follow(j.lock.Key, "the lock on "+quote(j.lock.Key))
+		j.follow(j.lock.Key, "the lock on "+display.Quote(j.lock.Key))
 		j.vars = []string{"DLM_ITEM=" + j.item}
 	}
 	if j.tick != nil && sharing.TookOver(j.lock.Value) {
-		j.notice("taking over the job on %s, which another host did not finish", quote(j.key))
+		j.Notice("taking over the job on %s, which another host did not finish", display.Quote(j.key))
 	}
 	err := j.supervise(ctx)
 	j.recordExit(ctx, err)
 	closeManager(j.manager, timeouts.Close)
 	if j.diedOfCtrlC {
 		j.recording.close(timeouts.Journal)
-		j.flush()
+		j.Flush()
 		j.dieOfInterrupt()
 	}
 	return err
@@ -130,7 +131,7 @@ func (j *job) Observe(e dlm.Event) {
 		j.noteKept(e)
 	case dlm.EventExtended:
 		if j.setRenewErr(nil) != nil {
-			j.notice("%s was renewed", j.name)
+			j.Notice("%s was renewed", j.name)
 		}
 		select {
 		case j.renewed <- struct{}{}:
@@ -138,8 +139,8 @@ func (j *job) Observe(e dlm.Event) {
 		}
 	case dlm.EventExtendFailed:
 		if j.setRenewErr(e.Err) == nil {
-			j.notice("cannot renew %s, which expires in %v: %s; retrying",
-				j.name, round(e.Margin), plainError(e.Err))
+			j.Notice("cannot renew %s, which expires in %v: %s; retrying",
+				j.name, display.Round(e.Margin), display.PlainError(e.Err))
 		}
 	}
 }
@@ -225,7 +226,7 @@ func (j *job) notStarted(err error) error {
 	case isStart, errors.Is(err, fs.ErrNotExist), errors.Is(err, fs.ErrPermission):
 		// The command is at fault, whatever has become of the lock.
 	case lost != nil:
-		return exitWith(exitLost, "%s; the command was not started", plainError(lost))
+		return exitWith(exitLost, "%s; the command was not started", display.PlainError(lost))
 	case errors.Is(err, supervise.ErrTooLate) && j.plan.Terminating(j.app.sys().Now()) == stop.MaxHold:
 		return exitWith(exitMaxHold, "--max-hold passed before the command could start")
 	case errors.Is(err, supervise.ErrTooLate):
@@ -236,7 +237,7 @@ func (j *job) notStarted(err error) error {
 
 // cannotExecute says why a command was not found or not started.
 func cannotExecute(command string, err error) error {
-	name := quote(command)
+	name := display.Quote(command)
 	start, isStart := errors.AsType[*supervise.StartError](err)
 	switch {
 	case isStart && start.Err == syscall.ENOENT && fileExists(start.Path):
@@ -329,26 +330,26 @@ func (j *job) handle(e supervise.Event) {
 	case supervise.Terminating:
 		switch j.plan.Terminating(j.app.sys().Now()) {
 		case stop.MaxHold:
-			j.say("the command has run for %v (--max-hold); stopping it", j.opts.maxHold)
+			j.Say("the command has run for %v (--max-hold); stopping it", j.opts.maxHold)
 		case stop.NotRenewed:
-			j.say("%s", j.notRenewed())
+			j.Say("%s", j.notRenewed())
 		}
 	case supervise.Exited:
 		j.status, j.exited = e.Status, true
 		j.diedOfCtrlC = e.Status.Signaled() && e.Status.Signal() == syscall.SIGINT && j.interruptedAtTerminal()
 	case supervise.Leftovers:
-		j.notice("the command left processes behind; stopping them before releasing the lock")
+		j.Notice("the command left processes behind; stopping them before releasing the lock")
 	case supervise.Stuck:
-		j.say("process %d cannot be killed: %v; waiting for it to end", e.Pid, e.Err)
+		j.Say("process %d cannot be killed: %v; waiting for it to end", e.Pid, e.Err)
 	case supervise.ShimDied:
 		j.supervisorDied = true
 		if j.exited {
 			break
 		}
 		if j.plan.SupervisorDied(j.app.sys().Now()) {
-			j.say("the supervisor of the command did not stop it in time; killing the command")
+			j.Say("the supervisor of the command did not stop it in time; killing the command")
 		} else {
-			j.say("the supervisor of the command was killed; killing the command")
+			j.Say("the supervisor of the command was killed; killing the command")
 		}
 	}
 }
@@ -359,7 +360,7 @@ func (j *job) notRenewed() string {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.renewErr != nil {
-		s += ": " + plainError(j.renewErr)
+		s += ": " + display.PlainError(j.renewErr)
 	}
 	return s
 }
@@ -376,7 +377,7 @@ func (j *job) lose(err error) {
 	default:
 		j.proc.Reschedule(j.plan.Expired(now))
 	}
-	j.say("lost %s (token %d): %s; stopping the command", j.name, j.lock.Token, cmp.Or(lossCauses[reason], err.Error()))
+	j.Say("lost %s (token %d): %s; stopping the command", j.name, j.lock.Token, cmp.Or(lossCauses[reason], err.Error()))
 }
 
 // giveUpShard stops the command because its shard moves, or the membership has ended.
@@ -386,7 +387,7 @@ func (j *job) giveUpShard(cause error) {
 	case errors.Is(cause, dlm.ErrLost):
 		j.lose(cause)
 	default:
-		j.notice("giving up %s; stopping its command", j.name)
+		j.Notice("giving up %s; stopping its command", j.name)
 		j.proc.Reschedule(j.plan.Moved(j.app.sys().Now()))
 	}
 }
@@ -407,10 +408,10 @@ func (j *job) finish(ctx context.Context) error {
 		if loss, ok := errors.AsType[*dlm.LostError](err); ok && loss.Reason != dlm.ReasonExpired {
 			// It was taken away while the command ran, and not noticed.
 			lost, j.lateLoss = true, loss
-			j.say("lost %s (token %d) before the command finished: %s", j.name, j.lock.Token, plainError(loss))
+			j.Say("lost %s (token %d) before the command finished: %s", j.name, j.lock.Token, display.PlainError(loss))
 		} else if err != nil {
-			j.say("cannot release %s, which expires within %v: %s",
-				j.name, max(j.lock.TTL, j.opts.minHold), plainError(err))
+			j.Say("cannot release %s, which expires within %v: %s",
+				j.name, max(j.lock.TTL, j.opts.minHold), display.PlainError(err))
 		}
 	}
 	switch cause := j.plan.Cause(); {

@@ -6,6 +6,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/stop"
 )
 
@@ -52,7 +53,7 @@ func (j *job) planRenewal() <-chan time.Time {
 	left := time.Until(j.lock.Deadline())
 	if grace := j.policy().Within(left).Grace; grace < j.opts.grace/10*9 && !j.warnedGrace {
 		j.warnedGrace = true
-		j.notice("the store guarantees %s for only %v after a renewal, so --grace is cut to half of that", j.name, round(left))
+		j.Notice("the store guarantees %s for only %v after a renewal, so --grace is cut to half of that", j.name, display.Round(left))
 	}
 	return time.After(j.policy().RenewAfter(left))
 }

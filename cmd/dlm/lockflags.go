@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/internal/setting"
 )
 
@@ -105,7 +106,7 @@ func (o *lockOptions) positiveDuration(a *app, flag, variable string, value *tim
 // be found.
 func (o *lockOptions) resolveLabel() error {
 	label := setting.Label(o.acq.Label)
-	if len(label) > maxLabel || printable(label) != label {
+	if len(label) > maxLabel || display.Printable(label) != label {
 		return usageError("--label must be printable text of at most %d bytes", maxLabel)
 	}
 	if label != "" {
@@ -120,13 +121,13 @@ func (o *lockOptions) resolveLabel() error {
 func (o *lockOptions) describe(key string) string {
 	switch {
 	case o.items != nil:
-		return "an item of the pool " + quote(key)
+		return "an item of the pool " + display.Quote(key)
 	case o.acq.Shared:
-		return "the shared lock on " + quote(key)
+		return "the shared lock on " + display.Quote(key)
 	case o.acq.Limit > 1:
-		return fmt.Sprintf("one of %d slots of %s", o.acq.Limit, quote(key))
+		return fmt.Sprintf("one of %d slots of %s", o.acq.Limit, display.Quote(key))
 	}
-	return "the lock on " + quote(key)
+	return "the lock on " + display.Quote(key)
 }
 
 // checkKey validates a key before the store is opened.

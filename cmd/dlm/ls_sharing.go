@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/internal/shard"
 	"github.com/go-dlm/dlm/internal/sharing"
 )
@@ -48,10 +49,10 @@ func writePools(b *strings.Builder, pools []sharing.Pool) {
 			if item.OutOfService {
 				state = "out of service"
 			}
-			t.row(quote(p.Name), quote(item.Name), quote(item.Holder), state)
+			t.row(display.Quote(p.Name), display.Quote(item.Name), display.Quote(item.Holder), state)
 		}
 		if p.Waiting > 0 {
-			t.row(quote(p.Name), "-", "-", fmt.Sprintf("%d waiting", p.Waiting))
+			t.row(display.Quote(p.Name), "-", "-", fmt.Sprintf("%d waiting", p.Waiting))
 		}
 	}
 	_ = t.flush() // a Builder does not fail
@@ -61,14 +62,14 @@ func writeGroups(b *strings.Builder, groups []shard.Group) {
 	t := newTable(b, "GROUP", "MEMBER", "STATE", "COUNT", "SHARDS")
 	for _, g := range groups {
 		row := func(member, state string, shards []int) {
-			t.row(quote(g.Name), member, state, fmt.Sprintf("%d/%d", len(shards), g.Shards), formatRanges(shards))
+			t.row(display.Quote(g.Name), member, state, fmt.Sprintf("%d/%d", len(shards), g.Shards), formatRanges(shards))
 		}
 		for _, m := range g.Members {
 			state := "active"
 			if m.Leaving {
 				state = "leaving"
 			}
-			row(quote(m.ID), state, m.Shards)
+			row(display.Quote(m.ID), state, m.Shards)
 		}
 		if len(g.Unowned) > 0 {
 			row("-", "unowned", g.Unowned)

@@ -7,64 +7,18 @@ import (
 	"strconv"
 	"strings"
 	"text/tabwriter"
-	"time"
 	"unicode/utf16"
-	"unicode/utf8"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 )
-
-// quote shows a text so that it cannot do anything to a terminal or a table:
-// what is not printable, and what would be ambiguous, is shown as in Go.
-func quote(s string) string {
-	q := strconv.Quote(s)
-	if q[1:len(q)-1] == s && s != "" && s != "-" && !strings.Contains(s, " ") {
-		return s
-	}
-	return q
-}
-
-// printable shows a sentence so that it cannot do anything to a terminal.
-func printable(s string) string {
-	return strings.Map(func(r rune) rune {
-		if !strconv.IsPrint(r) {
-			return utf8.RuneError
-		}
-		return r
-	}, s)
-}
-
-// shellQuote shows a text as it can be pasted into a shell, if that is possible.
-func shellQuote(s string) string {
-	plain := func(r rune) bool {
-		return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("_-./:@%+=,", r)
-	}
-	if s != "" && !strings.ContainsFunc(s, func(r rune) bool { return !plain(r) }) && s[0] != '-' {
-		return s
-	}
-	if q := strconv.Quote(s); strings.Trim(q, `"`) == s {
-		return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
-	}
-	return quote(s)
-}
-
-// round makes a duration readable: three digits or so, and no nanoseconds.
-func round(d time.Duration) time.Duration {
-	switch {
-	case d >= 10*time.Second:
-		return d.Round(time.Second)
-	case d >= time.Second:
-		return d.Round(100 * time.Millisecond)
-	}
-	return d.Round(time.Millisecond)
-}
 
 // remaining formats the time left on a lock, or "-" if the store does not report it.
 func remaining(h dlm.HolderInfo) string {
 	if h.Remaining <= 0 {
 		return "-"
 	}
-	return round(h.Remaining).String()
+	return display.Round(h.Remaining).String()
 }
 
 // table writes aligned columns.
@@ -82,9 +36,9 @@ var lockColumns = []string{"KEY", "HOLDER", "TOKEN", "MODE", "HELD", "REMAINING"
 
 // lock writes a row for each holder of a key, or one if there is none.
 func (t *table) lock(info *dlm.LockInfo) {
-	key, waiting := quote(info.Key), strconv.Itoa(len(info.Waiters))
+	key, waiting := display.Quote(info.Key), strconv.Itoa(len(info.Waiters))
 	for _, h := range info.Holders {
-		t.row(key, quote(h.Owner), strconv.FormatInt(h.Token, 10), h.Mode.String(), round(h.Held).String(),
+		t.row(key, display.Quote(h.Owner), strconv.FormatInt(h.Token, 10), h.Mode.String(), display.Round(h.Held).String(),
 			remaining(h), waiting)
 	}
 	if len(info.Holders) == 0 {

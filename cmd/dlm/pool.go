@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/internal/sharing"
 )
 
@@ -42,13 +43,13 @@ func (r *request) poolIsFull() error {
 		return &exitError{code: r.opts.conflictCode}
 	}
 	return exitWith(r.opts.conflictCode, "not acquired: no item of the pool %s is free%s (see dlm ls %s)",
-		quote(r.key), r.afterWaiting(), shellQuote(r.key))
+		display.Quote(r.key), r.afterWaiting(), display.ShellQuote(r.key))
 }
 
 // awaited names what must be held by others for the request to wait.
 func (r *request) awaited() string {
 	if r.opts.items != nil {
-		return "every item of the pool " + quote(r.key)
+		return "every item of the pool " + display.Quote(r.key)
 	}
-	return quote(r.key)
+	return display.Quote(r.key)
 }

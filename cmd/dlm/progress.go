@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/driver"
 )
 
@@ -39,7 +40,7 @@ func (s waitState) describe(elapsed time.Duration) string {
 		if i := strings.LastIndexByte(holder, '/'); i > 0 {
 			holder = holder[:i] // without the random part
 		}
-		text += ", held by " + quote(holder)
+		text += ", held by " + display.Quote(holder)
 	}
 	if len(s.holders) > 1 {
 		text += fmt.Sprintf(" and %d more", len(s.holders)-1)
@@ -48,7 +49,7 @@ func (s waitState) describe(elapsed time.Duration) string {
 		text += "; " + s.reason
 	}
 	if s.cause != nil {
-		text += "; retrying: " + plainError(s.cause)
+		text += "; retrying: " + display.PlainError(s.cause)
 	}
 	return text
 }
@@ -154,7 +155,7 @@ func (r *request) monitor(ctx context.Context, states chan<- waitState) {
 		state = r.inspect(ctx) // a conflict names only one of the holders, of one key
 	}
 	interval := time.Minute
-	if r.columns() > 0 {
+	if r.Columns() > 0 {
 		interval = time.Second
 	}
 	for {
@@ -162,7 +163,7 @@ func (r *request) monitor(ctx context.Context, states chan<- waitState) {
 		case states <- state:
 		case <-ctx.Done():
 		}
-		if r.quiet {
+		if r.opts.quiet {
 			return
 		}
 		select {

@@ -13,6 +13,7 @@ import (
 
 func TestProgressAndLabel(t *testing.T) {
 	t.Parallel()
+	const clearLine = "\r\x1b[K"
 	store := newStore(t)
 	h := hold(t, store, "k", "--label", "my job")
 	if out := ok(t, store, "list"); !strings.Contains(out, " my_job@") {
@@ -56,7 +57,7 @@ func TestRunDetectsWaitingForItself(t *testing.T) {
 
 func TestMessagesNameTheReasonOfARefusal(t *testing.T) {
 	const reason = "2 of 3 nodes are in quarantine"
-	r := &request{messenger: &messenger{app: &app{connectTimeout: time.Second}}, opts: &lockOptions{conflictCode: exitNotAcquired}, key: "k", name: "k", trace: new(acquireTrace)}
+	r := &request{app: &app{connectTimeout: time.Second}, opts: &lockOptions{conflictCode: exitNotAcquired}, key: "k", name: "k", trace: new(acquireTrace)}
 	if err := r.failure(t.Context(), &dlm.LockConflictError{Key: "k", Reason: reason}); !strings.Contains(err.Error(), "k is not available: "+reason) {
 		t.Errorf("got %v", err)
 	}

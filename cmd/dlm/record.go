@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/history"
@@ -56,7 +57,7 @@ func (r *recording) warn(err error) {
 		return
 	}
 	r.warned.Do(func() {
-		r.say("warning: cannot record the history (%v): %s; locks are not affected", r.journal, plainError(cause))
+		r.say("warning: cannot record the history (%v): %s; locks are not affected", r.journal, display.PlainError(cause))
 	})
 }
 

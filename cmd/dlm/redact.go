@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/internal/setting"
 )
@@ -41,7 +42,7 @@ func (a *app) redact(text string) string {
 			continue
 		}
 		if safe := dlmurl.Redact(arg); safe != arg {
-			text = strings.NewReplacer(strconv.Quote(arg), strconv.Quote(safe), shellQuote(arg), shellQuote(safe), arg, safe).Replace(text)
+			text = strings.NewReplacer(strconv.Quote(arg), strconv.Quote(safe), display.ShellQuote(arg), display.ShellQuote(safe), arg, safe).Replace(text)
 		}
 	}
 	return text
@@ -69,7 +70,7 @@ func isStoreURL(text string) bool {
 // warnIfURL warns about a store URL given in place of a key.
 func (a *app) warnIfURL(key string) {
 	if isStoreURL(key) && a.backend == "" {
-		a.say("warning: %s is used as a key; to select a store, write --backend URL", quote(key))
+		a.say("warning: %s is used as a key; to select a store, write --backend URL", display.Quote(key))
 	}
 }
 

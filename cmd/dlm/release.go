@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 )
 
 func (a *app) releaseCommand() *cobra.Command {
@@ -70,7 +71,7 @@ func (a *app) forceRelease(ctx context.Context, m *dlm.Manager, key string, toke
 	}
 	for _, h := range removed {
 		a.say("removed the lock on %s by force: token %d, owner %s, %s, held for %v, %s remaining",
-			quote(key), h.Token, quote(h.Owner), h.Mode, round(h.Held), remaining(h))
+			display.Quote(key), h.Token, display.Quote(h.Owner), h.Mode, display.Round(h.Held), remaining(h))
 	}
 	if asJSON {
 		if err := writeJSON(a.Out, removedJSON{redactKey(key), holdersToJSON(removed)}); err != nil {
@@ -81,7 +82,7 @@ func (a *app) forceRelease(ctx context.Context, m *dlm.Manager, key string, toke
 	case len(removed) > 0:
 		return err // about the holders that were not removed
 	case token != 0:
-		return exitWith(exitNothing, "no lock on %s has the token %d", quote(key), token)
+		return exitWith(exitNothing, "no lock on %s has the token %d", display.Quote(key), token)
 	}
-	return exitWith(exitNothing, "nobody holds %s", quote(key))
+	return exitWith(exitNothing, "nobody holds %s", display.Quote(key))
 }

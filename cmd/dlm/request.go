@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/internal/backend/task"
@@ -21,7 +22,8 @@ import (
 
 // request acquires one lock for dlm run or dlm acquire.
 type request struct {
-	*messenger
+	*display.Messenger
+	app       *app
 	opts      *lockOptions
 	store     *dlmurl.Store
 	key       string
@@ -54,14 +56,14 @@ func (a *app) newRequest(opts *lockOptions, key string) (*request, error) {
 	}
 	held, _ := a.LookupEnv(envHeld)
 	r := &request{
-		messenger: newMessenger(a, opts.quiet), opts: opts, store: store, key: key, name: opts.describe(key),
+		app: a, Messenger: display.NewMessenger(a.console(), opts.quiet), opts: opts, store: store, key: key, name: opts.describe(key),
 		enclosing: strings.Fields(held), began: time.Now(), signals: make(chan os.Signal, 32), queued: make(chan struct{}, 1),
 	}
 	r.obtain = func(ctx context.Context) (*dlm.Lock, error) { return r.manager.Acquire(ctx, key, opts.ttl, &opts.acq) }
-	r.recording = a.record(store, r.say)
+	r.recording = a.record(store, r.Say)
 	r.trace = &acquireTrace{busy: make(chan error, 1)}
 	r.trace.refused = func(err error) {
-		r.notice("warning: the store refuses this client's credentials or request; still waiting for %s: %s", r.name, plainError(err))
+		r.Notice("warning: the store refuses this client's credentials or request; still waiting for %s: %s", r.name, display.PlainError(err))
 	}
 	a.sys().Notify(r.signals, append(slices.Clone(endings), syscall.SIGUSR1, syscall.SIGUSR2)...)
 	// Writing to a closed pipe must not kill dlm while it holds the lock.
@@ -71,7 +73,7 @@ func (a *app) newRequest(opts *lockOptions, key string) (*request, error) {
 
 func (r *request) close() {
 	r.recording.close(r.app.journalWait())
-	r.messenger.close()
+	r.Messenger.Close()
 	signal.Stop(r.signals)
 }
 
@@ -94,7 +96,7 @@ func (r *request) acquire(parent context.Context) error {
 		takeErr = r.take(ctx)
 	}()
 	err := r.await(ctx, done)
-	r.clearStatus()
+	r.ClearStatus()
 	if err == nil {
 		if takeErr != nil && r.manager != nil {
 			closeManager(r.manager, timeouts.Close)
@@ -132,8 +134,8 @@ func (r *request) acquire(parent context.Context) error {
 // warnOfLeftover reports a request that could not be withdrawn.
 func (r *request) warnOfLeftover() {
 	if owner, _, _ := r.trace.snapshot(); owner != "" {
-		r.say("warning: the store may still grant the request and keep %s until it expires (--ttl %v); check with dlm get %s",
-			r.name, r.opts.ttl, shellQuote(r.key))
+		r.Say("warning: the store may still grant the request and keep %s until it expires (--ttl %v); check with dlm get %s",
+			r.name, r.opts.ttl, display.ShellQuote(r.key))
 	}
 }
 
@@ -159,7 +161,7 @@ func (r *request) await(ctx context.Context, done <-chan struct{}) error {
 		case err := <-busy:
 			stopTimer()
 			busy = nil
-			r.notice("waiting for %v to accept the request: %s", r.store, plainError(err))
+			r.Notice("waiting for %v to accept the request: %s", r.store, display.PlainError(err))
 		case <-queued:
 			stopTimer()
 			queued = nil
@@ -169,7 +171,7 @@ func (r *request) await(ctx context.Context, done <-chan struct{}) error {
 				return exitWith(exitNotAcquired, "deadlock: %s is held by an enclosing dlm run, which waits for this process; "+
 					"use another key or remove one of the two", r.awaited())
 			}
-			r.showStatus("waiting for " + r.name + ": " + state.describe(time.Since(r.began)))
+			r.ShowStatus("waiting for " + r.name + ": " + state.describe(time.Since(r.began)))
 		case sig := <-r.signals:
 			if slices.Contains(endings, sig) {
 				return exitWith(exitSignal+int(sig.(syscall.Signal)), "%v while waiting for %s", sig, r.name)
@@ -228,7 +230,7 @@ func retriesFor(d time.Duration) int { return max(10, 6+int(min(d/time.Second, m
 // failure gives an error from take its message and exit code.
 func (r *request) failure(ctx context.Context, err error) error {
 	if limit, ok := errors.AsType[*dlm.LimitError](err); ok {
-		return usageError("%s is in use with --slots %d, not %d; all users of a key must agree", quote(r.key), limit.Have, limit.Want)
+		return usageError("%s is in use with --slots %d, not %d; all users of a key must agree", display.Quote(r.key), limit.Have, limit.Want)
 	}
 	held, ok := errors.AsType[*dlm.LockConflictError](err)
 	if !ok {
@@ -241,7 +243,7 @@ func (r *request) failure(ctx context.Context, err error) error {
 	if r.opts.items != nil {
 		return r.poolIsFull()
 	}
-	text := r.name + " is held by " + quote(held.Holder)
+	text := r.name + " is held by " + display.Quote(held.Holder)
 	switch {
 	case slices.Contains(r.enclosing, held.Holder):
 		text = r.name + " is held by an enclosing dlm run"
@@ -254,10 +256,12 @@ func (r *request) failure(ctx context.Context, err error) error {
 	if held.Reason != "" {
 		text += ": " + held.Reason
 	}
-	return exitWith(r.opts.conflictCode, "not acquired: %s (see dlm get %s)", text, shellQuote(r.key))
+	return exitWith(r.opts.conflictCode, "not acquired: %s (see dlm get %s)", text, display.ShellQuote(r.key))
 }
 
-func (r *request) hidesConflicts() bool { return r.quiet && r.opts.flags.Changed("conflict-exit-code") }
+func (r *request) hidesConflicts() bool {
+	return r.opts.quiet && r.opts.flags.Changed("conflict-exit-code")
+}
 
 // afterWaiting ends the message for a conflict.
 func (r *request) afterWaiting() string {

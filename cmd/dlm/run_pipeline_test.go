@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/driver/drivertest"
 )
 
@@ -226,7 +227,7 @@ func TestPipelineSurvivesItsCommand(t *testing.T) {
 		tree := newTree(t)
 		args := tree.Args("child", "orphan", "daemon", "ready", "stay")
 		for i, arg := range args {
-			args[i] = shellQuote(arg)
+			args[i] = display.ShellQuote(arg)
 		}
 		s.create(t, "tree", `echo "command $$ of 0;" >/dev/tty; exec `+strings.Join(args, " "))
 		s.start("$DLM run --ttl 9s k -- sh tree")

@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/internal/daemon"
 )
 
@@ -52,7 +53,7 @@ The exit code is 78 for invalid settings and 69 if the server fails.`,
 				return a.invalidSettings(err)
 			}
 			for _, line := range cfg.Summary() {
-				fmt.Fprintln(a.Out, printable(line))
+				fmt.Fprintln(a.Out, display.Printable(line))
 			}
 			for _, warning := range cfg.Warnings() {
 				a.say("warning: %s", warning)

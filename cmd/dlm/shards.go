@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/stop"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
@@ -34,7 +35,7 @@ type member struct {
 
 func newMember(req *request, opts *runOptions, args []string) *member {
 	m := &member{request: req, opts: opts, args: args, jobs: make(map[string]*job)}
-	req.name = "the shard group " + quote(req.key)
+	req.name = "the shard group " + display.Quote(req.key)
 	req.observer, req.obtain = m, m.connect
 	return m
 }
@@ -54,7 +55,7 @@ func (m *member) run(ctx context.Context) error {
 	m.mu.Lock()
 	m.leave, m.joined = leave, true
 	m.mu.Unlock()
-	m.notice("joining %s, which has %d shards", m.name, m.opts.shards)
+	m.Notice("joining %s, which has %d shards", m.name, m.opts.shards)
 	result := make(chan error, 1)
 	go func() { result <- m.group.Run(staying, m.work) }()
 	for {
@@ -66,7 +67,7 @@ func (m *member) run(ctx context.Context) error {
 			case !slices.Contains(endings, sig):
 				m.broadcast(sig)
 			case staying.Err() == nil:
-				m.notice("%v; leaving %s", sig, m.name)
+				m.Notice("%v; leaving %s", sig, m.name)
 				leave()
 			}
 		}
@@ -95,7 +96,7 @@ func (m *member) explain(ctx context.Context, err error) error {
 	if err == nil || errors.Is(err, dlm.ErrInvalid) {
 		return storeError(ctx, m.store, err)
 	}
-	m.say("warning: some locks of %s stay until they expire (--ttl %v): %s", m.name, m.opts.ttl, plainError(err))
+	m.Say("warning: some locks of %s stay until they expire (--ttl %v): %s", m.name, m.opts.ttl, display.PlainError(err))
 	return nil
 }
 
@@ -111,7 +112,7 @@ func (m *member) work(ctx context.Context, number int) error {
 	if err != nil {
 		return m.notStarted(ctx, j, err)
 	}
-	m.notice("started the command for shard %d (token %d)", number, j.lock.Token)
+	m.Notice("started the command for shard %d (token %d)", number, j.lock.Token)
 	j.loop(context.WithoutCancel(ctx))
 	if j.supervisorDied {
 		// To find what that supervisor left, dlm has killed all its descendants.
@@ -121,7 +122,7 @@ func (m *member) work(ctx context.Context, number int) error {
 		return nil // the command has not failed by itself
 	}
 	if code := j.exitCode(); code != 0 {
-		m.say("the command for shard %d exited with %d", number, code)
+		m.Say("the command for shard %d exited with %d", number, code)
 		return &exitError{code: code}
 	}
 	return nil
@@ -131,7 +132,7 @@ func (m *member) work(ctx context.Context, number int) error {
 func (m *member) newJob(ctx context.Context, number int) *job {
 	lock := dlm.LockFromContext(ctx)
 	req := &request{
-		messenger: m.messenger, opts: m.request.opts, store: m.store, key: lock.Key, name: "shard " + strconv.Itoa(number),
+		app: m.app, Messenger: m.Messenger, opts: m.request.opts, store: m.store, key: lock.Key, name: "shard " + strconv.Itoa(number),
 		enclosing: m.enclosing, signals: make(chan os.Signal, 8), trace: m.trace, manager: m.manager, lock: lock,
 	}
 	j := newJob(req, m.opts, m.args)
@@ -204,7 +205,7 @@ func (m *member) Observe(e dlm.Event) {
 	}
 	m.mu.Unlock()
 	if report {
-		m.say("warning: a request to %v failed: %s; retrying", m.store, plainError(e.Err))
+		m.Say("warning: a request to %v failed: %s; retrying", m.store, display.PlainError(e.Err))
 	}
 	if j != nil {
 		j.Observe(e)

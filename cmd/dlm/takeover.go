@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/stop"
 	"github.com/go-dlm/dlm/internal/backend/task"
 	"github.com/go-dlm/dlm/internal/sharing"
@@ -69,7 +70,7 @@ func (j *job) explainSkip(err error, seen sharing.Tick) error {
 	held, isHeld := errors.AsType[*dlm.LockConflictError](err)
 	switch {
 	case errors.Is(err, dlm.ErrInvalid) && strings.Contains(err.Error(), "window"):
-		return usageError("--takeover: %s", strings.Replace(plainError(err), "lower --ttl", "lower --takeover", 1))
+		return usageError("--takeover: %s", strings.Replace(display.PlainError(err), "lower --ttl", "lower --takeover", 1))
 	case isHeld && seen == sharing.Finished:
 		held.Reason = "that run has finished"
 	case isHeld && seen == sharing.Running:
@@ -82,13 +83,13 @@ func (j *job) explainSkip(err error, seen sharing.Tick) error {
 // releases it to a standby.
 func (j *job) endTick() error {
 	if !j.finishedTick() {
-		j.notice("the job has not finished; a standby may run it (--takeover)")
+		j.Notice("the job has not finished; a standby may run it (--takeover)")
 		return j.release()
 	}
 	err := j.tick.finish()
 	loss, lost := errors.AsType[*dlm.LostError](err)
 	if err != nil && (!lost || loss.Reason == dlm.ReasonExpired) {
-		j.say("warning: cannot mark the job on %s as finished, so another host may run it again: %s", quote(j.key), plainError(err))
+		j.Say("warning: cannot mark the job on %s as finished, so another host may run it again: %s", display.Quote(j.key), display.PlainError(err))
 		return nil
 	}
 	return err

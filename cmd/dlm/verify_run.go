@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/internal/storeurl"
 	"github.com/go-dlm/dlm/internal/verify"
@@ -34,17 +35,17 @@ func (a *app) runWorkload(ctx context.Context, o *verifyOptions) (verify.History
 		finished <- run.Finish(finishCtx)
 	})
 
-	m := newMessenger(a, o.quiet)
-	defer m.close()
-	m.notice("verifying %v for %v with %d clients", store, o.duration, o.cfg.Clients)
+	m := display.NewMessenger(a.console(), o.quiet)
+	defer m.Close()
+	m.Notice("verifying %v for %v with %d clients", store, o.duration, o.cfg.Clients)
 	interval := 5 * time.Second
-	if m.columns() > 0 {
+	if m.Columns() > 0 {
 		interval = 250 * time.Millisecond
 	}
 	for start, tick := time.Now(), time.Tick(interval); ; {
 		select {
 		case history := <-finished:
-			m.clearStatus()
+			m.ClearStatus()
 			return history, nil
 		case <-tick:
 		}
@@ -53,7 +54,7 @@ func (a *app) runWorkload(ctx context.Context, o *verifyOptions) (verify.History
 			phase = "checking recovery and cleanup"
 		}
 		progress := run.Progress()
-		m.showStatus(fmt.Sprintf("%s: %d grants, %d errors", phase, progress.Acquired, progress.Errors))
+		m.ShowStatus(fmt.Sprintf("%s: %d grants, %d errors", phase, progress.Acquired, progress.Errors))
 	}
 }
 

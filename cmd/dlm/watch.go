@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 )
 
 func (a *app) watchCommand() *cobra.Command {
@@ -52,7 +53,7 @@ func (a *app) watch(ctx context.Context, m *dlm.Manager, key string, interval ti
 		case err != nil && last == "":
 			return err
 		case err != nil && !failing:
-			a.say("%s; retrying", plainError(err))
+			a.say("%s; retrying", display.PlainError(err))
 		case err == nil && failing:
 			a.say("the store is reachable again")
 		}
@@ -96,12 +97,12 @@ func (a *app) printChange(info *dlm.LockInfo, asJSON bool) error {
 	}
 	holders := make([]string, 0, len(info.Holders))
 	for _, h := range info.Holders {
-		holders = append(holders, fmt.Sprintf("%s (token %d, %v)", quote(h.Owner), h.Token, h.Mode))
+		holders = append(holders, fmt.Sprintf("%s (token %d, %v)", display.Quote(h.Owner), h.Token, h.Mode))
 	}
 	state := "free"
 	if len(holders) > 0 {
 		state = "held by " + strings.Join(holders, ", ")
 	}
-	_, err := fmt.Fprintf(a.Out, "%s %s %s; %d waiting\n", now, quote(info.Key), state, len(info.Waiters))
+	_, err := fmt.Fprintf(a.Out, "%s %s %s; %d waiting\n", now, display.Quote(info.Key), state, len(info.Waiters))
 	return err
 }
