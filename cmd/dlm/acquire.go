@@ -10,8 +10,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/connect"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
-	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/runner"
 )
 
 func init() {
@@ -47,11 +48,13 @@ where a lock ends with the process that acquired it.`,
 			if err := opts.resolve(a); err != nil {
 				return err
 			}
-			req, err := a.newRequest(&opts, args[0])
+			a.handleTTL = opts.ttl
+			env, err := a.runnerEnv(&opts, args[0])
 			if err != nil {
 				return err
 			}
-			return req.acquireHandle(cmd.Context(), asJSON)
+			err = runner.Acquire(cmd.Context(), env, opts.lock(args[0]), func(h dlm.Handle) error { return a.writeHandle(h, asJSON) })
+			return opts.exit(err)
 		},
 	}
 	opts.define(cmd.Flags())
@@ -59,27 +62,12 @@ where a lock ends with the process that acquired it.`,
 	return cmd
 }
 
-func (r *request) acquireHandle(ctx context.Context, asJSON bool) error {
-	defer r.close()
-	r.detached, r.app.handleTTL = true, r.opts.ttl
-	if err := r.acquire(ctx); err != nil {
-		return err
-	}
-	defer closeManager(r.manager, timeouts.Close)
-	h, err := r.manager.Detach(ctx, r.lock)
-	if err != nil {
-		return storeError(ctx, r.store, err)
-	}
+func (a *app) writeHandle(h dlm.Handle, asJSON bool) error {
 	if asJSON {
-		err = writeJSON(r.app.Out, handleJSON{h.String(), h.Key, h.Value, strconv.FormatInt(h.Token, 10), h.TTL.Milliseconds()})
-	} else {
-		_, err = fmt.Fprintln(r.app.Out, h)
+		return writeJSON(a.Out, handleJSON{h.String(), h.Key, h.Value, strconv.FormatInt(h.Token, 10), h.TTL.Milliseconds()})
 	}
-	if err != nil {
-		return output(errors.Join(err, r.manager.ReleaseHandle(ctx, h))) // nobody has the handle
-	}
-	r.Notice("acquired %s (token %d); it expires in %v unless you run dlm extend", r.name, h.Token, h.TTL)
-	return nil
+	_, err := fmt.Fprintln(a.Out, h)
+	return err
 }
 
 func (a *app) extendCommand() *cobra.Command {
@@ -113,7 +101,7 @@ func (a *app) withHandle(ctx context.Context, h dlm.Handle, fn func(context.Cont
 		return err
 	}
 	return a.withManagerOn(ctx, store, func(ctx context.Context, m *dlm.Manager) error {
-		if err := checkHandles(m); err != nil {
+		if err := connect.CheckHandles(m); err != nil {
 			return err
 		}
 		err := fn(ctx, m)
@@ -123,11 +111,4 @@ func (a *app) withHandle(ctx context.Context, h dlm.Handle, fn func(context.Cont
 		}
 		return err
 	})
-}
-
-func checkHandles(m *dlm.Manager) error {
-	if p := m.Properties(); p.SessionLeases {
-		return usageError("%s does not support handles, because its locks end with the process that acquired them; use dlm run", p.Name)
-	}
-	return nil
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/go-dlm/dlm/cmd/dlm/internal/runner"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/internal/setting"
 	"github.com/go-dlm/dlm/internal/storeurl"
@@ -17,8 +18,6 @@ import (
 const (
 	defaultBackend = "sqlite://"
 	defaultSource  = "the default store"
-	// envParentStore tells a nested dlm which store the enclosing dlm run uses.
-	envParentStore = "DLM_PARENT_STORE"
 )
 
 // trailingSpace matches a URL whose path or last parameter ends in a space.
@@ -107,7 +106,7 @@ func (a *app) parseStore(text, source string) (*dlmurl.Store, error) {
 // not suppress it, because locks in the wrong store exclude nobody.
 func (a *app) warnOfFallback(store *dlmurl.Store, source string) {
 	_, envSet := a.LookupEnv("DLM_BACKEND")
-	parent, _ := a.LookupEnv(envParentStore)
+	parent, _ := a.LookupEnv(runner.EnvParentStore)
 	switch {
 	case a.backend == "" && a.globals.Changed("backend"):
 		a.say("warning: --backend is empty; using %s (%v)", source, store)

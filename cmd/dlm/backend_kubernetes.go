@@ -9,12 +9,13 @@ import (
 
 	"github.com/go-dlm/dlm/backends/kubelock"
 	_ "github.com/go-dlm/dlm/backends/kubelock/kubeurl"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/failure"
 )
 
 func init() {
 	klog.SetLogger(klog.Logger{}) // discards client-go's log; the next request reports the same failure
-	storeFaults = append(storeFaults, func(err error) bool { return errors.As(err, new(*kubelock.ServerError)) })
-	busyChecks = append(busyChecks, func(err error) bool {
+	failure.RegisterStoreFault(func(err error) bool { return errors.As(err, new(*kubelock.ServerError)) })
+	failure.RegisterBusy(func(err error) bool {
 		server, ok := errors.AsType[*kubelock.ServerError](err)
 		return ok && server.Problem == kubelock.ProblemThrottled
 	})

@@ -6,10 +6,11 @@ import (
 	"errors"
 
 	"github.com/go-dlm/dlm/backends/mysqllock"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/failure"
 )
 
 func init() {
-	storeFaults = append(storeFaults, func(err error) bool { return errors.As(err, new(*mysqllock.ServerError)) })
+	failure.RegisterStoreFault(func(err error) bool { return errors.As(err, new(*mysqllock.ServerError)) })
 	urlHelp["mysql"] = `  mysql://[USER[:PASSWORD]@]HOST[:PORT]/DATABASE        or mariadb://
   USER:PASSWORD@tcp(HOST:PORT)/DATABASE
       Parameters: table, prefix, create_schema, tls, socket, liveness_window,

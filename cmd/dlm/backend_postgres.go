@@ -6,11 +6,12 @@ import (
 	"errors"
 
 	"github.com/go-dlm/dlm/backends/pglock"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/failure"
 	_ "github.com/go-dlm/dlm/history/pgjournal"
 )
 
 func init() {
-	storeFaults = append(storeFaults, func(err error) bool { return errors.As(err, new(*pglock.ServerError)) })
+	failure.RegisterStoreFault(func(err error) bool { return errors.As(err, new(*pglock.ServerError)) })
 	urlHelp["postgres"] = `  postgres://[USER[:PASSWORD]@]HOST[:PORT],.../DATABASE
   host=HOST dbname=DATABASE ...
       Parameters: schema, prefix, create_schema, mode (table or advisory),

@@ -8,11 +8,12 @@ import (
 	"github.com/redis/go-redis/v9/logging"
 
 	"github.com/go-dlm/dlm/backends/redislock"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/failure"
 )
 
 func init() {
 	logging.Disable() // go-redis would write to stderr
-	storeFaults = append(storeFaults, func(err error) bool { return errors.As(err, new(*redislock.ServerError)) })
+	failure.RegisterStoreFault(func(err error) bool { return errors.As(err, new(*redislock.ServerError)) })
 	urlHelp["redis"] = `  redis://[USER:PASSWORD@]HOST[:PORT][/DB]              rediss:// for TLS
   redis+sentinel://HOST,.../MASTER[/DB]                 valkey:// also works
   redis+cluster://HOST,...

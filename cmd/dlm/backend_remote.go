@@ -6,10 +6,11 @@ import (
 	"errors"
 
 	"github.com/go-dlm/dlm/backends/remotelock"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/failure"
 )
 
 func init() {
-	busyChecks = append(busyChecks, func(err error) bool { return errors.Is(err, remotelock.ErrRateLimited) })
+	failure.RegisterBusy(func(err error) bool { return errors.Is(err, remotelock.ErrRateLimited) })
 	urlHelp["dlm"] = `  dlm://HOST[:PORT],...[/PATH]                          dlms:// for TLS
       Nodes of dlm serve. A host may be an SRV name: _dlm._tcp.example.com.
       PATH is that of a reverse proxy, not a prefix for keys.

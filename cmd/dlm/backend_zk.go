@@ -6,10 +6,11 @@ import (
 	"errors"
 
 	"github.com/go-dlm/dlm/backends/zklock"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/failure"
 )
 
 func init() {
-	storeFaults = append(storeFaults, func(err error) bool { return errors.As(err, new(*zklock.ServerError)) })
+	failure.RegisterStoreFault(func(err error) bool { return errors.As(err, new(*zklock.ServerError)) })
 	urlHelp["zk"] = `  zk://[USER:PASSWORD@]HOST[:PORT],...[/CHROOT]         zks:// for TLS
       Parameters: root, session_timeout.
       Environment: DLM_ZK_USER, DLM_ZK_PASSWORD.`

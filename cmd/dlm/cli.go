@@ -15,6 +15,7 @@ import (
 
 	"github.com/go-dlm/dlm/clockskew"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/runner"
 )
 
 // Main is the command. Its fields are what it uses of its surroundings, except
@@ -25,20 +26,12 @@ type Main struct {
 	LookupEnv func(name string) (string, bool)
 
 	clockOptions *clockskew.Options // of doctor --ntp; nil except in tests
-	system       system             // nil except in tests
+	system       runner.System      // nil except in tests
 }
 
 // NewMain returns the command as the shell sees it.
 func NewMain() *Main {
 	return &Main{Out: os.Stdout, Err: os.Stderr, LookupEnv: os.LookupEnv}
-}
-
-// sys returns the operating system.
-func (m *Main) sys() system {
-	if m.system != nil {
-		return m.system
-	}
-	return hostSystem{}
 }
 
 // Run carries out one command line and returns the exit code.

@@ -31,7 +31,7 @@ func TestServerThatClosesConnectionsKeepsTheBackendsCause(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, failure := range []error{errors.New(cause), fmt.Errorf("%w; before that: %s", context.DeadlineExceeded, cause)} {
-			if got := explain(t.Context(), store, failure); !strings.Contains(got, cause) {
+			if got := unavailable(t.Context(), store, failure).Error(); !strings.Contains(got, cause) {
 				t.Errorf("%s: %s", scheme, got)
 			}
 		}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/clockskew"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/connect"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/internal/sqlitefile"
@@ -91,13 +92,13 @@ func (a *app) checkStore(ctx context.Context, store *dlmurl.Store, m *dlm.Manage
 			findings, err = disk, nil
 		}
 	}
-	timeout, timedOut := errors.AsType[noResponseError](context.Cause(checkCtx))
+	timeout, timedOut := errors.AsType[connect.NoResponseError](context.Cause(checkCtx))
 	switch {
 	case errors.Is(err, errors.ErrUnsupported):
 		a.say("%v is usable and has no settings to check", store)
 	case timedOut:
 		findings = []dlm.Finding{{
-			Check: "connection", Severity: dlm.SeverityCritical, Detail: timeout.describe(ctx, store, nil),
+			Check: "connection", Severity: dlm.SeverityCritical, Detail: timeout.Describe(ctx, store, nil),
 			Fix: "check the URL and the server; a longer --connect-timeout may show more findings",
 		}}
 	case err != nil:

@@ -1,12 +1,12 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
-	"slices"
 
-	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/failure"
 )
 
 // The exit codes of dlm itself. They are those of sysexits.h where it has one;
@@ -69,33 +69,44 @@ func exitWith(code int, format string, args ...any) *exitError {
 // usageError says what is wrong with the command line.
 func usageError(format string, args ...any) *exitError { return exitWith(exitUsage, format, args...) }
 
-// storeFaults say of errors that they are about the state of the store and not
-// about what the user has typed, though they match dlm.ErrInvalid. The files of
-// the stores fill it.
-var storeFaults []func(error) bool
+// exitCodes has the code for each kind of failure whose code is fixed.
+var exitCodes = map[failure.Kind]int{
+	failure.Internal:      exitInternal,
+	failure.Usage:         exitUsage,
+	failure.Unavailable:   exitStore,
+	failure.Conflict:      exitNotAcquired,
+	failure.Held:          exitNotAcquired,
+	failure.Lost:          exitLost,
+	failure.MaxHold:       exitMaxHold,
+	failure.CannotExecute: exitCannotRun,
+	failure.NotFound:      exitNotFound,
+}
 
-func isStoreFault(err error) bool {
-	return slices.ContainsFunc(storeFaults, func(is func(error) bool) bool { return is(err) })
+// failureCode is the exit code for a failure.
+func failureCode(f *failure.Error) int {
+	switch f.Kind {
+	case failure.Interrupted:
+		return exitSignal + int(f.Signal)
+	case failure.CommandFailed:
+		return f.Status
+	}
+	return cmp.Or(exitCodes[f.Kind], exitInternal) // a missing entry must not mean success
+}
+
+// exitFor gives a [*failure.Error] its exit code. It returns any other error as it is.
+func exitFor(err error) error {
+	if f, ok := errors.AsType[*failure.Error](err); ok {
+		return &exitError{code: failureCode(f), err: f.Err}
+	}
+	return err
 }
 
 // codeOf is the exit code for an error of the library.
 func codeOf(err error) int {
-	var sig signalError
-	var limit *dlm.LimitError
-	switch {
-	case errors.As(err, &sig):
+	if sig, ok := errors.AsType[signalError](err); ok {
 		return exitSignal + int(sig.sig)
-	case errors.Is(err, dlm.ErrHeld):
-		return exitNotAcquired
-	case errors.Is(err, errors.ErrUnsupported), errors.As(err, &limit):
-		return exitUsage
-	case errors.Is(err, dlm.ErrInvalid) && !errors.Is(err, dlm.ErrNotApplied) && !isStoreFault(err):
-		// With ErrNotApplied the store says it, of its own state.
-		return exitUsage
-	case errors.Is(err, dlm.ErrLost):
-		return exitLost
 	}
-	return exitStore
+	return exitCodes[failure.Classify(err)]
 }
 
 // classify gives an error of the library its exit code.
@@ -104,12 +115,4 @@ func classify(err error) error {
 		return err
 	}
 	return exitWith(codeOf(err), "%s", display.PlainError(err))
-}
-
-// busyChecks recognize the refusals of a store that works but has too much to do. The
-// files of the stores fill it.
-var busyChecks []func(error) bool
-
-func isBusy(err error) bool {
-	return slices.ContainsFunc(busyChecks, func(is func(error) bool) bool { return is(err) })
 }

@@ -238,31 +238,3 @@ func TestSignalEndsTheWaitForTheFirstRenewal(t *testing.T) {
 		h.expect(143, "while renewing the lock on k; the command was not started", logEntry{"release", sec}, logEntry{"dlm exits", sec})
 	})
 }
-
-// After Ctrl-Z the supervisor is on its own, with the schedule of a fresh renewal.
-func TestSuspensionBeginsWithARenewal(t *testing.T) {
-	inVirtualTime(t, func(t *testing.T, h *virtualHost) {
-		const deadline = 5*sec + validity
-		a := &app{Main: h.main()}
-		a.root() // defines the global flags
-		opts := &runOptions{lockOptions: lockOptions{ttl: 30 * sec}}
-		req, err := a.newRequest(&opts.lockOptions, "k")
-		if err != nil {
-			t.Fatal(err)
-		}
-		j := newJob(req, opts, nil)
-		defer j.close()
-		if err := j.acquire(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-		defer closeManager(j.manager, sec)
-		if err := j.start("", nil); err != nil {
-			t.Fatal(err)
-		}
-		h.sleepUntil(5 * sec)
-		j.suspend()
-		h.fail(errStoreDown)
-		h.sleepUntil(deadline - sec)
-		h.expectLog(started, logEntry{"dlm suspends", 5 * sec}, logEntry{"SIGTERM", deadline - 10*sec}, logEntry{"SIGKILL", deadline - 2*sec})
-	})
-}

@@ -117,19 +117,6 @@ func (o *lockOptions) resolveLabel() error {
 	return nil
 }
 
-// describe names the requested lock in messages.
-func (o *lockOptions) describe(key string) string {
-	switch {
-	case o.items != nil:
-		return "an item of the pool " + display.Quote(key)
-	case o.acq.Shared:
-		return "the shared lock on " + display.Quote(key)
-	case o.acq.Limit > 1:
-		return fmt.Sprintf("one of %d slots of %s", o.acq.Limit, display.Quote(key))
-	}
-	return "the lock on " + display.Quote(key)
-}
-
 // checkKey validates a key before the store is opened.
 func (a *app) checkKey(key string) error {
 	switch {

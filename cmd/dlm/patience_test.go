@@ -8,13 +8,15 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/connect"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/failure"
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
 var errBusy = fmt.Errorf("%w: the daemon is busy", dlm.ErrNotApplied)
 
 func init() {
-	busyChecks = append(busyChecks, func(err error) bool { return errors.Is(err, errBusy) })
+	failure.RegisterBusy(func(err error) bool { return errors.Is(err, errBusy) })
 }
 
 // trickle makes the store send some data every 2.9s, this many times. It completes no call
@@ -55,7 +57,7 @@ func TestPatienceEnds(t *testing.T) {
 	}{
 		{"", 0, 5 * sec},
 		{"", 2, 16 * sec},
-		{"", 100, maxSlowCall},
+		{"", 100, connect.MaxSlowCall},
 		{"--connect-timeout 5", 100, 5 * sec},
 	} {
 		inVirtualTime(t, func(_ *testing.T, h *virtualHost) {
@@ -93,7 +95,7 @@ func TestSilentStoreDoesNotDelayTheExit(t *testing.T) {
 		h.run("")
 		h.stall(time.Hour)
 		h.running().exit(0)
-		h.expect(0, "timed out", started, logEntry{"dlm exits", storeTimeout + sec})
+		h.expect(0, "timed out", started, logEntry{"dlm exits", connect.StoreTimeout + sec})
 		h.sleepUntil(time.Hour) // a real dlm has exited; here its goroutines must end
 	})
 }

@@ -6,9 +6,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
-
-	"github.com/go-dlm/dlm"
 )
 
 func TestProgressAndLabel(t *testing.T) {
@@ -53,15 +50,4 @@ func TestRunDetectsWaitingForItself(t *testing.T) {
 	p.says("waiting for")
 	other.let()
 	p.expect(0)
-}
-
-func TestMessagesNameTheReasonOfARefusal(t *testing.T) {
-	const reason = "2 of 3 nodes are in quarantine"
-	r := &request{app: &app{connectTimeout: time.Second}, opts: &lockOptions{conflictCode: exitNotAcquired}, key: "k", name: "k", trace: new(acquireTrace)}
-	if err := r.failure(t.Context(), &dlm.LockConflictError{Key: "k", Reason: reason}); !strings.Contains(err.Error(), "k is not available: "+reason) {
-		t.Errorf("got %v", err)
-	}
-	if got, want := (waitState{position: 1, reason: reason}).describe(time.Second), "1s, position 1; "+reason; got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
 }

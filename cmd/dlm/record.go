@@ -43,11 +43,19 @@ func (a *app) journalWait() time.Duration {
 	return timeouts.Journal
 }
 
-func (r *recording) observer() dlm.Observer {
+// Observer implements [runner.Recording].
+func (r *recording) Observer() dlm.Observer {
 	if r == nil {
 		return nil
 	}
 	return r.recorder
+}
+
+// Amend implements [runner.Recording].
+func (r *recording) Amend(h history.Hold) {
+	if r != nil {
+		r.recorder.Amend(h)
+	}
 }
 
 // warn reports the first failure. The journal's name replaces the recorder's prefix.
@@ -61,8 +69,8 @@ func (r *recording) warn(err error) {
 	})
 }
 
-// close writes what is left, within the timeout. Close the manager first.
-func (r *recording) close(timeout time.Duration) {
+// Close writes what is left, within the timeout. Close the manager first.
+func (r *recording) Close(timeout time.Duration) {
 	if r == nil || r.closed {
 		return
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/runner"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/stop"
 )
 
@@ -57,14 +58,12 @@ func (a *app) runCommand() *cobra.Command {
 			if err := opts.resolve(a); err != nil {
 				return err
 			}
-			req, err := a.newRequest(&opts.lockOptions, key)
+			env, err := a.runnerEnv(&opts.lockOptions, key)
 			if err != nil {
 				return err
 			}
-			if opts.shards > 0 {
-				return newMember(req, &opts, argv).run(cmd.Context())
-			}
-			return newJob(req, &opts, argv).run(cmd.Context())
+			err = runner.Run(cmd.Context(), env, opts.lock(key), opts.command(a, argv))
+			return opts.exit(err)
 		},
 	}
 	f := cmd.Flags()

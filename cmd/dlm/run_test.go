@@ -556,3 +556,8 @@ func TestRunUnheard(t *testing.T) {
 		})
 	}
 }
+
+func fileExists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}

@@ -53,7 +53,7 @@ func (a *app) runUI(ctx context.Context, ui daemon.UI) error {
 	}
 	defer backend.Close()
 	if recording := a.record(store, a.say); recording != nil {
-		defer recording.close(timeouts.Journal)
+		defer recording.Close(timeouts.Journal)
 		ui.History, ui.OnForce = timedReader{recording.journal, a.connectTimeout}, recording.forced
 	}
 	return runServer(ctx, func(ctx context.Context, reload <-chan os.Signal) error {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/connect"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/internal/storeurl"
@@ -78,7 +79,7 @@ func (a *app) startWorkload(ctx context.Context, cfg verify.Config) (*verify.Run
 	cfg.Store, cfg.Seed, cfg.URL = store.String(), uint64(mathrand.Uint32()), func(int) string { return url }
 	cfg.Sharing = true
 	cfg.RecoveryLimit = max(verify.DefaultRecoveryLimit, 4*cfg.TTL)
-	ctx, cancel := context.WithTimeout(ctx, a.connectTimeout+failoverAllowance)
+	ctx, cancel := context.WithTimeout(ctx, a.connectTimeout+connect.FailoverAllowance)
 	defer cancel()
 	run, err := verify.Start(ctx, cfg)
 	if err != nil {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/runner"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/stop"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/traffic"
@@ -279,7 +280,7 @@ func (h *virtualHost) Notify(c chan<- os.Signal, signals ...os.Signal) {
 	}
 }
 
-func (h *virtualHost) Start(spec supervise.Spec) (child, error) {
+func (h *virtualHost) Start(spec supervise.Spec) (runner.Process, error) {
 	if !spec.Schedule.AllowsStart(h.Now()) {
 		return nil, supervise.ErrTooLate
 	}

@@ -12,7 +12,7 @@ var commandMutants = []mutant{
 	},
 	{
 		name: "command/lost-lock-does-not-stop-the-command",
-		file: "cmd/dlm/job.go",
+		file: "cmd/dlm/internal/runner/job_loop.go",
 		old:  "j.proc.Reschedule(j.plan.Revoked(now))",
 		new:  "j.plan.Revoked(now)",
 		pkg:  "./cmd/dlm",
@@ -20,7 +20,7 @@ var commandMutants = []mutant{
 	},
 	{
 		name: "command/renewal-does-not-reach-the-supervisor",
-		file: "cmd/dlm/job_renew.go",
+		file: "cmd/dlm/internal/runner/job_renew.go",
 		old:  "j.proc.Reschedule(j.plan.Renewed(j.deadline()))",
 		new:  "j.plan.Renewed(j.deadline())",
 		pkg:  "./cmd/dlm",
@@ -28,7 +28,7 @@ var commandMutants = []mutant{
 	},
 	{
 		name: "command/stopped-command-reports-success",
-		file: "cmd/dlm/job.go",
+		file: "cmd/dlm/internal/runner/job.go",
 		old:  "case lost, cause == stop.NotRenewed:",
 		new:  "case lost:",
 		pkg:  "./cmd/dlm",
@@ -100,9 +100,9 @@ var commandMutants = []mutant{
 	},
 	{
 		name: "command/hanging-journal-delays-the-exit",
-		file: "cmd/dlm/request.go",
-		old:  "r.recording.close(r.app.journalWait())",
-		new:  "r.recording.close(time.Minute)",
+		file: "cmd/dlm/internal/runner/request.go",
+		old:  "r.recording.Close(r.env.Journal.Wait)",
+		new:  "r.recording.Close(time.Minute)",
 		pkg:  "./cmd/dlm",
 		test: "^TestJournalDelaysOnlyTheExit$",
 	},

@@ -68,15 +68,15 @@ var sharingMutants = []mutant{
 	},
 	{
 		name: "takeover/killed-child-finishes-the-tick",
-		file: "cmd/dlm/takeover.go",
-		old:  "slices.Contains(killSignals, syscall.Signal(j.exitCode()-exitSignal))",
+		file: "cmd/dlm/internal/runner/takeover.go",
+		old:  "slices.Contains(killSignals, syscall.Signal(j.exitCode()-signalBase))",
 		new:  "slices.Contains(killSignals, 0)",
 		pkg:  "./cmd/dlm",
 		test: "^TestTakeoverOutcomes$",
 	},
 	{
 		name: "takeover/stopped-command-finishes-the-tick",
-		file: "cmd/dlm/takeover.go",
+		file: "cmd/dlm/internal/runner/takeover.go",
 		old:  "case cause != stop.NotStopped, !j.exited:",
 		new:  "case !j.exited:",
 		pkg:  "./cmd/dlm",
@@ -84,7 +84,7 @@ var sharingMutants = []mutant{
 	},
 	{
 		name: "shards/command-outlives-its-shard",
-		file: "cmd/dlm/shards.go",
+		file: "cmd/dlm/internal/runner/shards.go",
 		old:  "DrainTimeout: dlm.MaxTTL",
 		new:  "DrainTimeout: time.Second",
 		pkg:  "./cmd/dlm",

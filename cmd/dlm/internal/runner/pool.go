@@ -1,4 +1,4 @@
-package main
+package runner
 
 import (
 	"context"
@@ -6,12 +6,13 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/failure"
 	"github.com/go-dlm/dlm/internal/sharing"
 )
 
 // takeItem acquires one of the items of --any.
 func (j *job) takeItem(ctx context.Context) (lock *dlm.Lock, err error) {
-	j.item, lock, err = dlm.AcquireAny(ctx, j.manager, j.key, j.opts.items, j.opts.ttl, &j.opts.acq)
+	j.item, lock, err = dlm.AcquireAny(ctx, j.manager, j.key, j.want.Items, j.want.TTL, &j.want.Options)
 	return lock, err
 }
 
@@ -24,11 +25,11 @@ func (r *request) inspectPool(ctx context.Context) waitState {
 		return waitState{cause: last.cause}
 	}
 	state := waitState{reason: fmt.Sprintf("%d waiting in all", len(queue.Holders)+len(queue.Waiters))}
-	if len(r.enclosing) < len(r.opts.items) {
+	if len(r.enclosing) < len(r.want.Items) {
 		return state
 	}
 	// The enclosing processes may hold every item; see waitsForItself.
-	for _, item := range r.opts.items {
+	for _, item := range r.want.Items {
 		info, err := r.manager.GetLock(ctx, sharing.ItemKey(r.key, item))
 		if err == nil && len(info.Holders) > 0 {
 			state.holders = append(state.holders, info.Holders[0].Owner)
@@ -39,16 +40,16 @@ func (r *request) inspectPool(ctx context.Context) waitState {
 
 // poolIsFull is the failure of a caller that got no item.
 func (r *request) poolIsFull() error {
-	if r.hidesConflicts() {
-		return &exitError{code: r.opts.conflictCode}
+	if r.want.HideConflict {
+		return &failure.Error{Kind: failure.Conflict}
 	}
-	return exitWith(r.opts.conflictCode, "not acquired: no item of the pool %s is free%s (see dlm ls %s)",
+	return failure.Errorf(failure.Conflict, "not acquired: no item of the pool %s is free%s (see dlm ls %s)",
 		display.Quote(r.key), r.afterWaiting(), display.ShellQuote(r.key))
 }
 
 // awaited names what must be held by others for the request to wait.
 func (r *request) awaited() string {
-	if r.opts.items != nil {
+	if r.want.Items != nil {
 		return "every item of the pool " + display.Quote(r.key)
 	}
 	return display.Quote(r.key)

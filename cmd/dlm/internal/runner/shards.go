@@ -1,16 +1,18 @@
-package main
+package runner
 
 import (
 	"context"
 	"errors"
 	"os"
-	"slices"
 	"strconv"
 	"sync"
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/connect"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/failure"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/interrupt"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/stop"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
@@ -21,8 +23,7 @@ import (
 // that it owns.
 type member struct {
 	*request
-	opts  *runOptions
-	args  []string
+	cmd   *Command
 	group *dlm.ShardGroup
 	leave context.CancelFunc
 
@@ -33,29 +34,29 @@ type member struct {
 	reported time.Time       // when a failure of the store was last reported
 }
 
-func newMember(req *request, opts *runOptions, args []string) *member {
-	m := &member{request: req, opts: opts, args: args, jobs: make(map[string]*job)}
+func newMember(req *request, cmd *Command) *member {
+	m := &member{request: req, cmd: cmd, jobs: make(map[string]*job)}
 	req.name = "the shard group " + display.Quote(req.key)
-	req.observer, req.obtain = m, m.connect
+	req.observer, req.obtain = m, m.prepare
 	return m
 }
 
-// run takes part in the group until a signal or a fatal error. The error carries the exit code.
+// run takes part in the group until a signal or a fatal error.
 func (m *member) run(ctx context.Context) error {
 	defer m.close()
-	if _, err := supervise.LookPath(m.args[0]); err != nil {
-		return cannotExecute(m.args[0], err) // before other members give up shards to this one
+	if _, err := supervise.LookPath(m.cmd.Args[0]); err != nil {
+		return cannotExecute(m.cmd.Args[0], err) // before other members give up shards to this one
 	}
 	if err := m.acquire(ctx); err != nil {
 		return beforeStart(err)
 	}
-	defer closeManager(m.manager, timeouts.Close)
+	defer connect.CloseManager(m.manager, timeouts.Close)
 	staying, leave := context.WithCancel(ctx)
 	defer leave()
 	m.mu.Lock()
 	m.leave, m.joined = leave, true
 	m.mu.Unlock()
-	m.Notice("joining %s, which has %d shards", m.name, m.opts.shards)
+	m.out.Notice("joining %s, which has %d shards", m.name, m.cmd.Shards)
 	result := make(chan error, 1)
 	go func() { result <- m.group.Run(staying, m.work) }()
 	for {
@@ -64,39 +65,39 @@ func (m *member) run(ctx context.Context) error {
 			return m.explain(ctx, err)
 		case sig := <-m.signals:
 			switch {
-			case !slices.Contains(endings, sig):
+			case !interrupt.Is(sig):
 				m.broadcast(sig)
 			case staying.Err() == nil:
-				m.Notice("%v; leaving %s", sig, m.name)
+				m.out.Notice("%v; leaving %s", sig, m.name)
 				leave()
 			}
 		}
 	}
 }
 
-// connect creates the group and checks that the store responds. It takes no lock: Run does,
+// prepare creates the group and checks that the store responds. It takes no lock: Run does,
 // and would retry an unusable store without limit.
-func (m *member) connect(ctx context.Context) (_ *dlm.Lock, err error) {
+func (m *member) prepare(ctx context.Context) (_ *dlm.Lock, err error) {
 	// A move waits until no process of the command is left. The job itself limits that time.
-	m.group, err = dlm.NewShardGroup(m.manager, m.key, m.opts.shards, &dlm.ShardConfig{TTL: m.opts.ttl, DrainTimeout: dlm.MaxTTL})
+	m.group, err = dlm.NewShardGroup(m.manager, m.key, m.cmd.Shards, &dlm.ShardConfig{TTL: m.want.TTL, DrainTimeout: dlm.MaxTTL})
 	if err == nil {
 		_, err = m.manager.GetLock(ctx, shard.MembersKey(m.key))
 	}
 	return nil, err
 }
 
-// explain turns the result of Run into the exit code.
+// explain turns the group's result into the member's.
 func (m *member) explain(ctx context.Context, err error) error {
 	if fatal := m.fatalError(); fatal != nil {
 		return fatal
 	}
-	if exit, ok := errors.AsType[*exitError](err); ok {
-		return exitWith(exit.code, "a shard's command keeps failing, so this member has left %s", m.name)
+	if f, ok := errors.AsType[*failure.Error](err); ok {
+		return f.WithMessage("a shard's command keeps failing, so this member has left %s", m.name)
 	}
 	if err == nil || errors.Is(err, dlm.ErrInvalid) {
-		return storeError(ctx, m.store, err)
+		return connect.StoreError(ctx, m.env.Store, err)
 	}
-	m.Say("warning: some locks of %s stay until they expire (--ttl %v): %s", m.name, m.opts.ttl, display.PlainError(err))
+	m.out.Say("warning: some locks of %s stay until they expire (--ttl %v): %s", m.name, m.want.TTL, display.PlainError(err))
 	return nil
 }
 
@@ -112,18 +113,18 @@ func (m *member) work(ctx context.Context, number int) error {
 	if err != nil {
 		return m.notStarted(ctx, j, err)
 	}
-	m.Notice("started the command for shard %d (token %d)", number, j.lock.Token)
+	m.out.Notice("started the command for shard %d (token %d)", number, j.lock.Token)
 	j.loop(context.WithoutCancel(ctx))
 	if j.supervisorDied {
 		// To find what that supervisor left, dlm has killed all its descendants.
-		m.fail(exitWith(exitInternal, "a supervisor died, so this member has killed its commands and left %s", m.name))
+		m.fail(failure.Errorf(failure.Internal, "a supervisor died, so this member has killed its commands and left %s", m.name))
 	}
 	if j.plan.Cause() != stop.NotStopped {
 		return nil // the command has not failed by itself
 	}
 	if code := j.exitCode(); code != 0 {
-		m.Say("the command for shard %d exited with %d", number, code)
-		return &exitError{code: code}
+		m.out.Say("the command for shard %d exited with %d", number, code)
+		return &failure.Error{Kind: failure.CommandFailed, Status: code}
 	}
 	return nil
 }
@@ -132,10 +133,19 @@ func (m *member) work(ctx context.Context, number int) error {
 func (m *member) newJob(ctx context.Context, number int) *job {
 	lock := dlm.LockFromContext(ctx)
 	req := &request{
-		app: m.app, Messenger: m.Messenger, opts: m.request.opts, store: m.store, key: lock.Key, name: "shard " + strconv.Itoa(number),
-		enclosing: m.enclosing, signals: make(chan os.Signal, 8), trace: m.trace, manager: m.manager, lock: lock,
+		env:       m.env,
+		want:      m.want,
+		sys:       m.sys,
+		out:       m.out,
+		key:       lock.Key,
+		name:      "shard " + strconv.Itoa(number),
+		enclosing: m.enclosing,
+		signals:   make(chan os.Signal, 8),
+		trace:     m.trace,
+		manager:   m.manager,
+		lock:      lock,
 	}
-	j := newJob(req, m.opts, m.args)
+	j := newJob(req, m.cmd)
 	j.vars, j.shardCtx = []string{"DLM_SHARD=" + strconv.Itoa(number)}, ctx
 	return j
 }
@@ -146,7 +156,7 @@ func (m *member) notStarted(ctx context.Context, j *job, err error) error {
 	if ctx.Err() != nil || j.lock.Err() != nil || errors.Is(err, supervise.ErrTooLate) {
 		return nil
 	}
-	m.fail(cannotExecute(m.args[0], err))
+	m.fail(cannotExecute(m.cmd.Args[0], err))
 	return nil
 }
 
@@ -205,7 +215,7 @@ func (m *member) Observe(e dlm.Event) {
 	}
 	m.mu.Unlock()
 	if report {
-		m.Say("warning: a request to %v failed: %s; retrying", m.store, display.PlainError(e.Err))
+		m.out.Say("warning: a request to %v failed: %s; retrying", m.env.Store, display.PlainError(e.Err))
 	}
 	if j != nil {
 		j.Observe(e)

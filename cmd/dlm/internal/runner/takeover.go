@@ -1,4 +1,4 @@
-package main
+package runner
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/failure"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/stop"
 	"github.com/go-dlm/dlm/internal/backend/task"
 	"github.com/go-dlm/dlm/internal/sharing"
@@ -32,11 +33,11 @@ func (t *tickRun) finish() error {
 // claimTick stands by until this host is to run the job of --takeover.
 func (j *job) claimTick(ctx context.Context) (*dlm.Lock, error) {
 	if room := dlm.MaxKeyLen - len(sharing.TTLCheckSuffix); len(j.key) > room {
-		return nil, usageError("KEY has %d bytes, must have at most %d with --takeover", len(j.key), room)
+		return nil, failure.Errorf(failure.Usage, "KEY has %d bytes, must have at most %d with --takeover", len(j.key), room)
 	}
 	store := &tickStore{Manager: j.manager, r: j.request}
 	// With RetryFailed the function alone decides; see endTick.
-	takeover, err := dlm.NewTakeover(store, tickJob, j.opts.takeover, &dlm.TakeoverConfig{TTL: j.opts.ttl, RetryFailed: true})
+	takeover, err := dlm.NewTakeover(store, tickJob, j.cmd.Takeover, &dlm.TakeoverConfig{TTL: j.want.TTL, RetryFailed: true})
 	if err != nil {
 		return nil, err
 	}
@@ -70,7 +71,7 @@ func (j *job) explainSkip(err error, seen sharing.Tick) error {
 	held, isHeld := errors.AsType[*dlm.LockConflictError](err)
 	switch {
 	case errors.Is(err, dlm.ErrInvalid) && strings.Contains(err.Error(), "window"):
-		return usageError("--takeover: %s", strings.Replace(display.PlainError(err), "lower --ttl", "lower --takeover", 1))
+		return failure.Errorf(failure.Usage, "--takeover: %s", strings.Replace(display.PlainError(err), "lower --ttl", "lower --takeover", 1))
 	case isHeld && seen == sharing.Finished:
 		held.Reason = "that run has finished"
 	case isHeld && seen == sharing.Running:
@@ -83,13 +84,14 @@ func (j *job) explainSkip(err error, seen sharing.Tick) error {
 // releases it to a standby.
 func (j *job) endTick() error {
 	if !j.finishedTick() {
-		j.Notice("the job has not finished; a standby may run it (--takeover)")
+		j.out.Notice("the job has not finished; a standby may run it (--takeover)")
 		return j.release()
 	}
 	err := j.tick.finish()
 	loss, lost := errors.AsType[*dlm.LostError](err)
 	if err != nil && (!lost || loss.Reason == dlm.ReasonExpired) {
-		j.Say("warning: cannot mark the job on %s as finished, so another host may run it again: %s", display.Quote(j.key), display.PlainError(err))
+		j.out.Say("warning: cannot mark the job on %s as finished, so another host may run it again: %s",
+			display.Quote(j.key), display.PlainError(err))
 		return nil
 	}
 	return err
@@ -103,16 +105,16 @@ var killSignals = []syscall.Signal{syscall.SIGKILL, syscall.SIGTERM, syscall.SIG
 func (j *job) finishedTick() bool {
 	switch cause := j.plan.Cause(); {
 	case cause == stop.MaxHold:
-		return !j.opts.retryFailed
+		return !j.cmd.RetryFailed
 	case cause != stop.NotStopped, !j.exited:
 		return false
 	case j.exitCode() == 0:
 		return true
 	// The exit code also shows a signal that killed a script's child, because shells pass it on that way.
-	case j.interrupted, slices.Contains(killSignals, syscall.Signal(j.exitCode()-exitSignal)):
+	case j.interrupted, slices.Contains(killSignals, syscall.Signal(j.exitCode()-signalBase)):
 		return false
 	}
-	return !j.opts.retryFailed
+	return !j.cmd.RetryFailed
 }
 
 // tickJob is the job's name for the library, whose keys start with it and an "@".

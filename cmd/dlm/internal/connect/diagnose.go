@@ -1,4 +1,4 @@
-package main
+package connect
 
 import (
 	"context"
@@ -13,15 +13,29 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/failure"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/internal/backend/connerr"
 	"github.com/go-dlm/dlm/internal/certs"
 )
 
-func isTimeout(err error) bool {
-	timeout, ok := errors.AsType[net.Error](err)
-	return ok && timeout.Timeout()
+// Unavailable returns the [*failure.Error] for a store that cannot be used, with its
+// address and the cause.
+func Unavailable(ctx context.Context, store *dlmurl.Store, err error) error {
+	return failure.Errorf(failure.Unavailable, "cannot use %v: %s", store, explain(ctx, store, err))
+}
+
+// StoreError turns the error of a call to the store into a [*failure.Error], unless it is
+// nil or already is one.
+func StoreError(ctx context.Context, store *dlmurl.Store, err error) error {
+	if err == nil || errors.As(err, new(*failure.Error)) {
+		return err
+	}
+	if kind := failure.Classify(err); kind != failure.Unavailable {
+		return failure.Errorf(kind, "%s", display.PlainError(err))
+	}
+	return Unavailable(ctx, store, err)
 }
 
 // explain names the cause of a failure; err is nil if no request has finished.
@@ -30,14 +44,14 @@ func isTimeout(err error) bool {
 // store's addresses once more to see which step fails. Only the backend can tell why a
 // server that is reachable does not serve, so its message is kept for such a server.
 func explain(ctx context.Context, store *dlmurl.Store, err error) string {
-	if errors.Is(err, dlm.ErrInvalid) || isBusy(err) {
+	if errors.Is(err, dlm.ErrInvalid) || failure.IsBusy(err) {
 		return display.PlainError(err) // the server responded
 	}
 	failures, unfinished := probeAll(ctx, store), err == nil
 	unreachable := len(failures) > 0 && len(failures) == len(store.Addrs)
 	var causes []string
-	for _, failure := range failures {
-		causes = append(causes, failure.Error())
+	for _, err := range failures {
+		causes = append(causes, err.Error())
 	}
 	inconclusive := errors.As(errors.Join(failures...), new(inconclusiveProbe))
 	if unfinished && len(store.Addrs) > 0 {
@@ -47,7 +61,7 @@ func explain(ctx context.Context, store *dlmurl.Store, err error) string {
 	switch closed := connerr.ClosedByPeer(err); {
 	case closed && store.TLS == nil && !unreachable:
 		causes = append(causes, "the server closed the connection ("+display.PlainError(err)+"); check whether it requires TLS")
-	case closed, isStoreFault(err), inconclusive && err != nil:
+	case closed, failure.IsStoreFault(err), inconclusive && err != nil:
 		causes = append(causes, display.PlainError(err))
 	case unreachable:
 	case unfinished && errors.Is(err, context.DeadlineExceeded):
@@ -115,11 +129,12 @@ func probeAddr(ctx context.Context, store *dlmurl.Store, addr string) error {
 	case untrusted:
 		return fmt.Errorf("TLS handshake with %s failed (%v); check the URL's ca and server_name parameters", addr, err)
 	}
-	failure := fmt.Errorf("TLS handshake with %s failed (%s); if the port is plaintext, use the scheme without TLS", addr, display.PlainError(err))
-	if connerr.ClosedByPeer(err) || isTimeout(err) {
-		return inconclusiveProbe{failure}
+	handshakeErr := fmt.Errorf("TLS handshake with %s failed (%s); if the port is plaintext, use the scheme without TLS",
+		addr, display.PlainError(err))
+	if connerr.ClosedByPeer(err) || failure.IsTimeout(err) {
+		return inconclusiveProbe{handshakeErr}
 	}
-	return failure
+	return handshakeErr
 }
 
 // inconclusiveProbe is a failure that a busy server, or one at its connection limit, causes too.

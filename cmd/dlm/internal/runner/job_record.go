@@ -1,4 +1,4 @@
-package main
+package runner
 
 import (
 	"cmp"
@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/failure"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/history"
@@ -33,13 +34,11 @@ func (j *job) noteKept(e dlm.Event) {
 // recordExit adds the exit code to the history. The lock has ended by now.
 func (j *job) recordExit(ctx context.Context, err error) {
 	code := 0
-	if exit, ok := errors.AsType[*exitError](err); ok {
-		code = exit.code
+	if f, ok := errors.AsType[*failure.Error](err); ok {
+		code = j.env.Journal.ExitCode(f)
 	}
 	own := history.Hold{Key: j.lock.Key, Token: j.lock.Token, Owner: j.lock.Value, ExitStatus: &code}
-	if j.recording != nil {
-		j.recording.recorder.Amend(own)
-	}
+	j.recording.Amend(own)
 	if daemon, ok := driver.As[holdReporter](j.trace.Backend); ok {
 		j.report(ctx, daemon, own)
 	}
@@ -58,7 +57,7 @@ func (j *job) report(ctx context.Context, daemon holdReporter, own history.Hold)
 	kept := j.kept
 	j.mu.Unlock()
 	reports := []history.Hold{own}
-	if j.app.journalIsOff() {
+	if j.env.Journal.Off {
 		reports = nil
 	}
 	if kept != nil { // even with the journal off, or the daemon would alert on every run

@@ -1,13 +1,14 @@
-package main
+package runner
 
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/failure"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/interrupt"
 )
 
 // minClaimWindow leaves time to connect, however short --min-hold is.
@@ -15,19 +16,19 @@ const minClaimWindow = 500 * time.Millisecond
 
 // beginMinHold prepares --min-hold before the command starts.
 func (j *job) beginMinHold(ctx context.Context) error {
-	hold := j.opts.minHold
+	hold := j.cmd.MinHold
 	if hold == 0 {
 		return nil
 	}
 	// A host that was cut off can find the key free after another host's hold.
-	if took := j.lock.AcquiredAt.Sub(j.began); j.opts.acq.NoWait && took > max(hold/3*2, minClaimWindow) {
-		return exitWith(exitStore, "%v took %v to grant the lock, over two thirds of --min-hold, "+
-			"so another host may have run the job already", j.store, display.Round(took))
+	if took := j.lock.AcquiredAt.Sub(j.began); j.want.Options.NoWait && took > max(hold/3*2, minClaimWindow) {
+		return failure.Errorf(failure.Unavailable, "%v took %v to grant the lock, over two thirds of --min-hold, "+
+			"so another host may have run the job already", j.env.Store, display.Round(took))
 	}
 	if hold > j.lock.TTL/3*2 {
 		// Let the hold survive a crash of dlm. Where the store cannot, renewals
 		// keep the lock for as long as dlm lives.
-		ctx, cancel := j.callContext(ctx)
+		ctx, cancel := j.storeProgress().CallContext(ctx)
 		defer cancel()
 		_ = j.manager.ExtendHandle(ctx, j.lock.Handle(), hold)
 	}
@@ -36,17 +37,17 @@ func (j *job) beginMinHold(ctx context.Context) error {
 
 // releaseAfterMinHold releases the lock, but not before --min-hold has passed.
 func (j *job) releaseAfterMinHold(ctx context.Context) error {
-	end := j.lock.AcquiredAt.Add(j.opts.minHold)
+	end := j.lock.AcquiredAt.Add(j.cmd.MinHold)
 	if time.Until(end) <= 0 {
 		return j.release()
 	}
-	callCtx, cancel := j.callContext(context.WithoutCancel(ctx))
+	callCtx, cancel := j.storeProgress().CallContext(context.WithoutCancel(ctx))
 	defer cancel()
 	switch err := j.manager.ReleaseAfter(callCtx, j.lock, time.Until(end)); {
 	case err == nil, errors.Is(err, dlm.ErrLost):
 		return err
 	case j.lock.Err() != nil:
-		j.Say("warning: cannot confirm --min-hold for %s: %s; another host may run the job again", j.name, display.PlainError(err))
+		j.out.Say("warning: cannot confirm --min-hold for %s: %s; another host may run the job again", j.name, display.PlainError(err))
 		return nil
 	}
 	// Find out whether the lock was lost while the command ran, as a release would.
@@ -54,10 +55,10 @@ func (j *job) releaseAfterMinHold(ctx context.Context) error {
 		return err
 	}
 	if !j.stayUntil(ctx, end) {
-		j.Say("warning: %s ends %v before --min-hold; another host may run the job again", j.name, display.Round(time.Until(end)))
+		j.out.Say("warning: %s ends %v before --min-hold; another host may run the job again", j.name, display.Round(time.Until(end)))
 	}
 	if err := j.release(); err != nil {
-		j.Say("warning: releasing %s after --min-hold: %s", j.name, display.PlainError(err))
+		j.out.Say("warning: releasing %s after --min-hold: %s", j.name, display.PlainError(err))
 	}
 	return nil
 }
@@ -68,14 +69,14 @@ func (j *job) stayUntil(ctx context.Context, end time.Time) bool {
 	if j.interrupted || j.diedOfCtrlC {
 		return false
 	}
-	j.Notice("the command has finished; keeping %s for %v more (--min-hold)", j.name, display.Round(time.Until(end)))
+	j.out.Notice("the command has finished; keeping %s for %v more (--min-hold)", j.name, display.Round(time.Until(end)))
 	over := time.After(time.Until(end))
 	for {
 		select {
 		case <-over:
 			return true
 		case sig := <-j.signals:
-			if !slices.Contains(endings, sig) {
+			if !interrupt.Is(sig) {
 				continue
 			}
 		case <-j.lock.Done():

@@ -1,24 +1,23 @@
-package main
+package runner
 
 import (
 	"context"
-	"slices"
-	"syscall"
 	"time"
 
 	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/interrupt"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/stop"
 )
 
 // The manager renews a lock in time for its deadline. The command is stopped before
 // that, so a job sometimes needs a renewal sooner than the manager would send one.
 
-func (j *job) policy() stop.Policy { return stop.NewPolicy(j.lock.TTL, j.opts.grace) }
+func (j *job) policy() stop.Policy { return stop.NewPolicy(j.lock.TTL, j.cmd.Grace) }
 
 // deadline returns the current time and the lock's deadline on the supervisor's clock.
 func (j *job) deadline() (now, deadline stop.Instant) {
 	// With the clock read first, a pause between the two readings makes the deadline earlier.
-	now = j.app.sys().Now()
+	now = j.sys.Now()
 	return now, now.Add(time.Until(j.lock.Deadline()))
 }
 
@@ -41,8 +40,8 @@ func (j *job) renewBeforeStart(ctx context.Context) error {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case sig := <-j.signals:
-			if slices.Contains(endings, sig) {
-				return exitWith(exitSignal+int(sig.(syscall.Signal)), "%v while renewing %s", sig, j.name)
+			if interrupt.Is(sig) {
+				return interruptedWhile(sig, "renewing "+j.name)
 			}
 		}
 	}
@@ -51,9 +50,9 @@ func (j *job) renewBeforeStart(ctx context.Context) error {
 // planRenewal returns a channel that receives when the next renewal must have been sent.
 func (j *job) planRenewal() <-chan time.Time {
 	left := time.Until(j.lock.Deadline())
-	if grace := j.policy().Within(left).Grace; grace < j.opts.grace/10*9 && !j.warnedGrace {
+	if grace := j.policy().Within(left).Grace; grace < j.cmd.Grace/10*9 && !j.warnedGrace {
 		j.warnedGrace = true
-		j.Notice("the store guarantees %s for only %v after a renewal, so --grace is cut to half of that", j.name, display.Round(left))
+		j.out.Notice("the store guarantees %s for only %v after a renewal, so --grace is cut to half of that", j.name, display.Round(left))
 	}
 	return time.After(j.policy().RenewAfter(left))
 }

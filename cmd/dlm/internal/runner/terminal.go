@@ -1,4 +1,4 @@
-package main
+package runner
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/go-dlm/dlm/cmd/dlm/internal/connect"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/supervise"
 )
 
@@ -22,7 +23,7 @@ import (
 
 // openTerminal finds the controlling terminal and chooses the command's group.
 func (j *job) openTerminal() (err error) {
-	if j.tty = j.app.sys().OpenTerminal(); j.tty == nil || !supervise.CanJoinGroup() {
+	if j.tty = j.sys.OpenTerminal(); j.tty == nil || !supervise.CanJoinGroup() {
 		return nil
 	}
 	// The shell may not have started the rest of a pipeline yet.
@@ -45,9 +46,9 @@ func (j *job) catchTerminalSignals() {
 	if j.shardCtx != nil {
 		return
 	}
-	j.app.sys().Notify(j.signals, syscall.SIGWINCH)
+	j.sys.Notify(j.signals, syscall.SIGWINCH)
 	if !j.sharesGroup() {
-		j.app.sys().Notify(j.signals, syscall.SIGTSTP, syscall.SIGCONT)
+		j.sys.Notify(j.signals, syscall.SIGTSTP, syscall.SIGCONT)
 	}
 }
 
@@ -161,12 +162,12 @@ func (j *job) suspend() {
 	j.restoreTerminal()
 	// Renew first. That gives the longest pause, and keeps dlm from being suspended
 	// in the middle of a renewal, where it could block other users of the store.
-	ctx, cancel := context.WithTimeout(context.Background(), storeTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), connect.StoreTimeout)
 	defer cancel()
 	if j.lock.Extend(ctx, j.lock.TTL) == nil {
 		j.reschedule()
 	}
-	_ = j.app.sys().Suspend()
+	_ = j.sys.Suspend()
 }
 
 // dieOfInterrupt ends this process as Ctrl-C ends one. If the command has a group

@@ -1,0 +1,106 @@
+package runner
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
+)
+
+// waitState is what a waiter knows about its key.
+type waitState struct {
+	holders  []string
+	position int    // 0 if unknown
+	reason   string // why a key without a holder is refused
+	// failures counts the failed requests since the last response. cause is the last
+	// of their errors, preferably not a timeout.
+	failures int
+	cause    error
+}
+
+// describe formats the state for the status line.
+func (s waitState) describe(elapsed time.Duration) string {
+	text := elapsed.Truncate(time.Second).String()
+	if s.position > 0 {
+		text += fmt.Sprintf(", position %d", s.position)
+	}
+	if len(s.holders) > 0 {
+		holder := s.holders[0]
+		if i := strings.LastIndexByte(holder, '/'); i > 0 {
+			holder = holder[:i] // without the random part
+		}
+		text += ", held by " + display.Quote(holder)
+	}
+	if len(s.holders) > 1 {
+		text += fmt.Sprintf(" and %d more", len(s.holders)-1)
+	}
+	if s.reason != "" {
+		text += "; " + s.reason
+	}
+	if s.cause != nil {
+		text += "; retrying: " + display.PlainError(s.cause)
+	}
+	return text
+}
+
+// monitor reports the state of the key until ctx ends: every second on a
+// terminal, otherwise every minute.
+func (r *request) monitor(ctx context.Context, states chan<- waitState) {
+	_, state, _ := r.trace.snapshot()
+	if len(r.enclosing) > 0 || r.want.Items != nil {
+		state = r.inspect(ctx) // a conflict names only one of the holders, of one key
+	}
+	interval := time.Minute
+	if r.out.Columns() > 0 {
+		interval = time.Second
+	}
+	for {
+		select {
+		case states <- state:
+		case <-ctx.Done():
+		}
+		if r.env.Quiet {
+			return
+		}
+		select {
+		case <-time.After(interval):
+			state = r.inspect(ctx)
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// inspect reads the state of the key, and falls back to the last conflict.
+func (r *request) inspect(ctx context.Context) waitState {
+	if r.want.Items != nil {
+		return r.inspectPool(ctx)
+	}
+	// Cancelling a request can cost the connection that the lock is about to use.
+	info, err := r.manager.GetLock(context.WithoutCancel(ctx), r.key)
+	owner, state, _ := r.trace.snapshot()
+	if err != nil {
+		return state
+	}
+	state = waitState{reason: state.reason, position: 1 + slices.IndexFunc(info.Waiters, func(w dlm.WaiterInfo) bool { return w.Owner == owner })}
+	for _, h := range info.Holders {
+		state.holders = append(state.holders, h.Owner)
+	}
+	return state
+}
+
+// waitsForItself reports whether enclosing dlm run processes hold every slot or item.
+// Owner values are unique, so the same key in another store does not match.
+func (r *request) waitsForItself(state waitState) bool {
+	n := 0
+	for _, holder := range state.holders {
+		if slices.Contains(r.enclosing, holder) {
+			n++
+		}
+	}
+	return n >= max(r.want.Options.Limit, len(r.want.Items))
+}
