@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/backends/remotelock"
 	"github.com/go-dlm/dlm/internal/daemon/daemontest"
 	"github.com/go-dlm/dlm/tests/clients/agent"
 )
@@ -97,29 +98,22 @@ func (s *scene) info(key string) *dlm.LockInfo {
 	return info
 }
 
-// read returns when the daemon tells it to, if that is shedding reads. All scenarios share
-// the cluster, so their own reads can be too many while the machine is busy.
+// read fails the test if the daemon refuses the call as busy, even where the caller polls.
+// All scenes together have fewer reads in progress than a node lets wait.
 func (s *scene) read(key string) (*dlm.LockInfo, error) {
-	type busyError interface {
-		error
-		RetryAfter() time.Duration
+	s.Helper()
+	info, err := s.manager.GetLock(s.bounded(), key)
+	if errors.Is(err, remotelock.ErrRateLimited) {
+		s.Fatalf("the daemon has shed a read: %v", err)
 	}
-	ctx := s.bounded()
-	for {
-		info, err := s.manager.GetLock(ctx, key)
-		busy, ok := errors.AsType[busyError](err)
-		if !ok {
-			return info, err
-		}
-		time.Sleep(busy.RetryAfter())
-	}
+	return info, err
 }
 
 // awaitQueue waits until the key's waiters have exactly these labels, head first.
 func (s *scene) awaitQueue(key string, labels ...string) {
 	s.Helper()
 	s.until(func() error {
-		info, err := s.manager.GetLock(s.Context(), key)
+		info, err := s.read(key)
 		if err != nil {
 			return err
 		}

@@ -94,4 +94,18 @@ var daemonMutants = []mutant{
 		new:  "Op{Kind: Downgrade, Token: h.Token, After: h.Token,",
 		pkg:  "./backends/raftlock/internal/state", test: "^TestRecordingChangesNoResult$",
 	},
+	{
+		name: "daemon/stall-refuses-a-few-reads",
+		file: "internal/daemon/server/shedding.go",
+		old:  "position > maxWaitingReads",
+		new:  "position > 0",
+		pkg:  "./internal/daemon/simulation", test: "^TestStallRefusesOnlyExcessReads$",
+	},
+	{
+		name: "daemon/served-reads-count-as-waiting",
+		file: "internal/daemon/server/shedding.go",
+		old:  "defer q.waiting.Add(-1)",
+		new:  "",
+		pkg:  "./internal/daemon/simulation", test: "^TestStallRefusesOnlyExcessReads$",
+	},
 }

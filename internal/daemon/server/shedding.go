@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/semaphore"
@@ -20,9 +21,12 @@ const (
 	// maxScans limits the listings and history queries of all clients, whatever the delay.
 	// One can cost as much as thousands of renewals.
 	maxScans = 4
-	// While reads are shed, this many run at a time. Others are refused after readGrace.
+	// While reads are shed, this many run at a time.
 	narrowScans, narrowLookups = 1, 8
-	readGrace                  = 250 * time.Millisecond
+	// maxWaitingReads of each kind may wait for their turn. Further ones are refused after
+	// readGrace. A long wait alone is no sign of a flood: a stall of the host causes one too.
+	maxWaitingReads = 64
+	readGrace       = 250 * time.Millisecond
 
 	// At acquireDelay, this many new acquisitions may be at the store. The limit falls in
 	// proportion to the delay, down to minStarting.
@@ -36,17 +40,23 @@ type shedder struct {
 	congestion
 
 	scans                      *semaphore.Weighted
-	narrowScans, narrowLookups *semaphore.Weighted
+	narrowScans, narrowLookups *readQueue
 	// refusals limits refused reads. A refusal costs CPU time too, and a caller that ignores
 	// Retry-After returns at once. Beyond this rate reads wait, which costs nothing.
 	refusals *rate.Limiter
 }
 
+// readQueue limits one kind of read while renewals are delayed.
+type readQueue struct {
+	slots   *semaphore.Weighted
+	waiting atomic.Int64
+}
+
 func newShedder() *shedder {
 	return &shedder{
 		scans:         semaphore.NewWeighted(maxScans),
-		narrowScans:   semaphore.NewWeighted(narrowScans),
-		narrowLookups: semaphore.NewWeighted(narrowLookups),
+		narrowScans:   &readQueue{slots: semaphore.NewWeighted(narrowScans)},
+		narrowLookups: &readQueue{slots: semaphore.NewWeighted(narrowLookups)},
 		refusals:      rate.NewLimiter(20, 256),
 	}
 }
@@ -67,12 +77,10 @@ func (s *shedder) admitScan(ctx context.Context) error {
 
 // admitRead takes a slot of each limit, and of the narrow one while renewals are delayed.
 // The exchange keeps them until the response is encoded, which can cost more than the read.
-func (s *shedder) admitRead(ctx context.Context, narrow *semaphore.Weighted, limits ...*semaphore.Weighted) error {
+func (s *shedder) admitRead(ctx context.Context, narrow *readQueue, limits ...*semaphore.Weighted) error {
 	e := exchangeOf(ctx)
 	if s.delay() > readDelay {
-		brief, cancel := context.WithTimeout(ctx, readGrace)
-		defer cancel()
-		if !e.take(brief, narrow) && (s.refusals.Allow() || !e.take(ctx, narrow)) {
+		if !s.awaitTurn(ctx, narrow) {
 			return s.busy("renewals are delayed, and go before reads")
 		}
 	}
@@ -83,6 +91,24 @@ func (s *shedder) admitRead(ctx context.Context, narrow *semaphore.Weighted, lim
 		}
 	}
 	return nil
+}
+
+// awaitTurn takes one of a queue's slots. It reports false if the read is refused or ctx ends.
+func (s *shedder) awaitTurn(ctx context.Context, q *readQueue) bool {
+	e := exchangeOf(ctx)
+	position := q.waiting.Add(1)
+	defer q.waiting.Add(-1)
+	if position > maxWaitingReads {
+		brief, cancel := context.WithTimeout(ctx, readGrace)
+		defer cancel()
+		if e.take(brief, q.slots) {
+			return true
+		}
+		if s.refusals.Allow() {
+			return false
+		}
+	}
+	return e.take(ctx, q.slots)
 }
 
 // admitAcquisition decides on a new acquisition, while this many others are at the store.

@@ -113,6 +113,49 @@ func TestFloodOfReadsCostsNoLock(t *testing.T) {
 	}
 }
 
+// waitingReads is how many reads of each kind may wait while renewals are delayed.
+const waitingReads = 64
+
+// The store stalls for two seconds, as it does on a busy host, with a renewal in flight.
+func TestStallRefusesOnlyExcessReads(t *testing.T) {
+	const get, list = `{"key":"k"}`, `{}`
+	for _, tt := range []struct {
+		method, body   string
+		reads, refused int
+	}{
+		{"Get", get, 8 + waitingReads, 0},
+		{"Get", get, 8 + waitingReads + 3, 3},
+		{"List", list, 1 + waitingReads, 0},
+		{"List", list, 1 + waitingReads + 3, 3},
+	} {
+		t.Run(fmt.Sprint(tt.method, tt.reads), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c, store := startDaemon(t, server.Config{})
+				c.net.costs.Store(&costs{})
+				ctx, b, api := t.Context(), c.backend(), c.jsonClient()
+				held, err := b.Acquire(ctx, driver.Request{Key: "k", Owner: "o", TTL: time.Minute, Limit: 1})
+				must(t, err)
+				b.Extend(ctx, []driver.Renewal{{Lease: held}}) // shows how fast the store can be
+				// The second stall shows that the first has left the queue empty.
+				for range 2 {
+					stall := store.Inject(drivertest.Fault{Kind: drivertest.HangAfter})
+					time.AfterFunc(2*sec, stall.Remove)
+					go b.Extend(ctx, []driver.Renewal{{Lease: held}})
+					time.Sleep(200 * ms)
+					each(tt.reads, func(i int) {
+						time.Sleep(time.Duration(i) * ms)
+						r := api.post(ctx, "LockService/"+tt.method, tt.body)
+						excess := i >= tt.reads-tt.refused
+						if excess && !r.busy() || !excess && r.status != http.StatusOK {
+							t.Errorf("read %d: %+v", i+1, r)
+						}
+					})
+				}
+			})
+		})
+	}
+}
+
 // A renewal hangs from 0s on. So do the other calls, which fill the node.
 func TestShedding(t *testing.T) {
 	const id = `"requestId":"0123456789abcdef"`
@@ -153,7 +196,11 @@ func TestShedding(t *testing.T) {
 				for range 8 {
 					go api.post(ctx, "LockService/Get", `{"key":"stuck"}`)
 				}
-				time.Sleep(20 * ms)
+				time.Sleep(10 * ms)
+				for range waitingReads {
+					go api.post(ctx, "LockService/Get", `{"key":"k"}`)
+				}
+				time.Sleep(10 * ms)
 
 				each(3, func(i int) {
 					switch i {
