@@ -41,7 +41,8 @@ const (
 // ServerError reports a failure caused by the server's state or configuration. The
 // call's error also matches [driver.ErrInvalid] if the problem is permanent, and
 // [driver.ErrNotApplied] if a retry may succeed; in both cases the call had no effect.
-// An unacknowledged renewal matches neither.
+// An unacknowledged renewal matches neither, nor does a call that finds
+// [ProblemSameServer] after it has sent its requests.
 type ServerError struct {
 	Problem Problem
 	// Detail explains the problem, or is empty.

@@ -128,4 +128,18 @@ var failoverMutants = []mutant{
 		new:  "",
 		pkg:  "./backends/redislock/internal/server", test: "^TestFirstLoginOutlastsTheReadTimeout$",
 	},
+	{
+		name: "redis/duplicate-server-has-no-type",
+		file: "backends/redislock/internal/quorum/errors.go",
+		old:  "append([]error{problem}, e.causes()...)",
+		new:  "e.causes()",
+		pkg:  "./backends/redislock/internal/quorum", test: "^TestUndecidedCallReportsADuplicateServer$",
+	},
+	{
+		name: "redis/duplicate-server-means-no-effect",
+		file: "backends/redislock/internal/quorum/errors.go",
+		old:  "[]error{problem}",
+		new:  "[]error{err}",
+		pkg:  "./backends/redislock/internal/quorum", test: "^TestUndecidedCallReportsADuplicateServer$",
+	},
 }

@@ -148,5 +148,6 @@ func TestQuorumCountsEachServerOnce(t *testing.T) {
 		}
 	}
 	_, err := b.Acquire(t.Context(), request("k", "a", time.Minute))
-	wantText(t, err, "same server twice")
+	wantProblem(t, err, redislock.ProblemSameServer)
+	wantProblem(t, renew(t.Context(), b, lease), redislock.ProblemSameServer)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -111,10 +110,7 @@ func TestQuorumSameServerAfterRestart(t *testing.T) {
 	for i := range 4 {
 		q.proxies[2].Refuse()
 		_, err := b.Acquire(t.Context(), request(fmt.Sprint(i), "a", time.Minute))
-		// If a node is slow, the vote finds the duplicate before the setup does, and names it only in its text.
-		if !strings.Contains(fmt.Sprint(err), "same server twice") {
-			t.Errorf("got %v, want a refusal of the server that is listed twice", err)
-		}
+		wantProblem(t, err, redislock.ProblemSameServer)
 		q.servers[0].Restart()
 		q.proxies[i%2].Refuse()
 		if _, err := b.Acquire(t.Context(), request(fmt.Sprint(i), "a", time.Minute)); err == nil {

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/go-dlm/dlm/backends/redislock/internal/server"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
@@ -36,9 +37,21 @@ func (e *undecidedError) Error() string {
 	return strings.Join(parts, "; ")
 }
 
-// Unwrap exposes the nodes' errors only if all nodes failed in the same way. Otherwise
-// one node's "no effect" would be taken for the quorum's.
+// Unwrap returns the causes, and the problem of a server that is listed twice. That is a
+// fault of the whole quorum, although only one node may report it.
 func (e *undecidedError) Unwrap() []error {
+	for _, err := range e.errs {
+		// The bare problem lacks the wrappers that say whether the node's request had an effect.
+		if problem, ok := errors.AsType[*server.Error](err); ok && problem.Problem == server.ProblemSameServer {
+			return append([]error{problem}, e.causes()...)
+		}
+	}
+	return e.causes()
+}
+
+// causes exposes the nodes' errors only if all nodes failed in the same way. Otherwise
+// one node's "no effect" would be taken for the quorum's.
+func (e *undecidedError) causes() []error {
 	if e.pending > 0 && e.cancelled {
 		return nil
 	}
