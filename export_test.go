@@ -56,3 +56,18 @@ func Idle(m *Manager) bool {
 	return len(m.grants) == 0 && len(m.waiters) == 0 && len(m.pollers) == 0 && len(m.owned) == 0 && len(m.keeper.timers) == 0 &&
 		len(m.cleaner.queue) == 0
 }
+
+// StaleTimers returns the keys of the grants whose timers are not set to their next events.
+func StaleTimers(m *Manager) (keys []string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, g := range m.keeper.timers {
+		if g.timer.due != g.nextEvent() {
+			keys = append(keys, g.key)
+		}
+	}
+	return keys
+}
+
+// Finalize stops a lock's renewal, as Once does after its function has returned.
+func Finalize(l *Lock) { l.finalize(time.Time{}) }
