@@ -110,7 +110,8 @@ func TestSeveralKeysLate(t *testing.T) {
 		_, err := b.AcquireAll(ctx, reqs)
 		cancel()
 		// The backend may give the silent connection up before the call times out.
-		if !errors.Is(err, context.DeadlineExceeded) && !errors.As(err, new(*driver.UnreachableError)) {
+		replaced := errors.As(err, new(*driver.UnreachableError)) && strings.Contains(err.Error(), "was replaced")
+		if !errors.Is(err, context.DeadlineExceeded) && !replaced {
 			t.Fatalf("%v, want a timeout or a replaced connection", err)
 		}
 		// The request is on its way to one of the members, which may be the one that goes on last.
