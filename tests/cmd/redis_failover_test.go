@@ -18,12 +18,25 @@ func TestRedisCronAfterIdleFailover(t *testing.T) {
 	on := func(primary *servers.Redis) store {
 		return store{url: "redis://" + primary.Addr() + "?failover=safe&max_ttl=10s", defaultTimeout: true}
 	}
+	// This pause outlasts the test. The job has run nowhere, so -E does not apply.
+	paused := store{url: "redis://" + old.Addr() + "?failover=safe&max_ttl=1h", defaultTimeout: true}
 	servers.Until(t, "the first use has begun a pause", func() bool {
-		// It is refused, or on a slow machine runs out of time before the server says so.
-		<-on(old).start(t, "run", "--ttl", "10s", "--wait", "1s", "first use", "true").ended
+		first := paused.start(t, "run", "-n", "-E", "0", "first use", "true")
+		first.expect(69)
+		if !strings.Contains(first.said.String(), "grants are paused") {
+			t.Fatalf("the first use does not report the pause: %s", &first.said)
+		}
 		members, _ := replicas[0].MustDo("HGET", "dlm:{%}:p", "members").(string)
 		return len(strings.Fields(members)) == 3
 	})
+	// A waiter has met a conflict, unless --wait has ended before the server's first response.
+	waiter := paused.start(t, "run", "--wait", "1s", "-E", "0", "first use", "true")
+	waiter.said.WriteString(waiter.rest())
+	if strings.Contains(waiter.said.String(), "grants are paused") {
+		waiter.expect(0)
+	} else {
+		waiter.expect(69)
+	}
 
 	old.Kill()
 	primary := replicas[0]
