@@ -40,6 +40,15 @@ type failoverGuard struct {
 	// Both maps are keyed by cluster node.
 	terms  map[string]term
 	checks map[string]*termCheck // those in progress
+	// opened has the last marker whose pause was over, by the address that its primary reports.
+	// While slots migrate, a check can reach another primary than the node that it was meant for.
+	opened map[string]storedMarker
+}
+
+// storedMarker is a marker and the name of its key.
+type storedMarker struct {
+	key    string
+	marker group.Marker
 }
 
 // termCheck is a check that concurrent calls share. Its result is set before done is closed.
@@ -50,7 +59,12 @@ type termCheck struct {
 }
 
 func newFailoverGuard(conn *server.Conn) *failoverGuard {
-	return &failoverGuard{conn: conn, terms: make(map[string]term), checks: make(map[string]*termCheck)}
+	return &failoverGuard{
+		conn:   conn,
+		terms:  make(map[string]term),
+		checks: make(map[string]*termCheck),
+		opened: make(map[string]storedMarker),
+	}
 }
 
 // apply makes a call grant only in an open term, and wait for that term's quorum.
@@ -196,21 +210,38 @@ func (g *failoverGuard) check(ctx context.Context, node string) (term, error) {
 
 // checkAlone updates a primary's marker, and records its term.
 func (g *failoverGuard) checkAlone(ctx context.Context, node string) (term, error) {
-	marker, err := g.conn.MarkerKey(ctx, node)
+	key, err := g.conn.MarkerKey(ctx, node)
 	if err != nil {
 		return term{}, err
 	}
-	status, err := g.conn.Rules().Check(ctx, g.conn.Group(marker))
+	status, err := g.checkMarker(ctx, key)
 	if err != nil {
 		return term{}, storeerr.NotApplied(err) // the marker is no effect of the caller's request
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if known := g.terms[node]; g.conn.Cluster != nil && known.Open() && known.Term == status.Term {
-		status.Remaining = 0 // the marker may have left with its slot
+	if status.Open() {
+		g.opened[status.Marker.Primary] = storedMarker{key, status.Marker}
 	}
 	g.terms[node] = term{status}
 	return term{status}, nil
+}
+
+// checkMarker updates the marker in a key. A primary's marker gets another key when cluster
+// slots migrate, and then takes over from the one that the client saw last.
+func (g *failoverGuard) checkMarker(ctx context.Context, key string) (group.Status, error) {
+	rules := g.conn.Rules()
+	status, err := rules.Check(ctx, g.conn.Group(key))
+	if err != nil || status.Remaining == 0 {
+		return status, err
+	}
+	g.mu.Lock()
+	former, known := g.opened[status.Marker.Primary]
+	g.mu.Unlock()
+	if !known || former.key == key {
+		return status, nil
+	}
+	return rules.CheckAfter(ctx, g.conn.Group(key), former.marker)
 }
 
 // pause says why the primary grants nothing.

@@ -142,4 +142,32 @@ var failoverMutants = []mutant{
 		new:  "[]error{err}",
 		pkg:  "./backends/redislock/internal/quorum", test: "^TestUndecidedCallReportsADuplicateServer$",
 	},
+	{
+		name: "redis/migrated-marker-pauses-again",
+		file: "backends/redislock/failover.go",
+		old:  "!known || former.key == key",
+		new:  "!known || former.key != key",
+		pkg:  "./tests/redislock", test: "^TestSafeFailoverMarkerMigrates$",
+	},
+	{
+		name: "redis/former-marker-ignores-reconnections",
+		file: "backends/redislock/internal/group/rules.go",
+		old:  " && followedSince(p, Identity{}, former, spare).Before(p.Now)",
+		new:  "",
+		pkg:  "./backends/redislock/internal/group", test: "^TestPauseAfterMigration$",
+	},
+	{
+		name: "redis/former-marker-counts-new-members",
+		file: "backends/redislock/internal/group/rules.go",
+		old:  "r.acks(p, former)",
+		new:  "r.acks(p, m)",
+		pkg:  "./backends/redislock/internal/group", test: "^TestPauseAfterMigration$",
+	},
+	{
+		name: "redis/former-marker-needs-no-acknowledgement",
+		file: "backends/redislock/internal/group/check.go",
+		old:  "former, swapped.Acked)",
+		new:  "former, len(p.Replicas))",
+		pkg:  "./backends/redislock/internal/group", test: "^TestPauseAfterMigration$",
+	},
 }

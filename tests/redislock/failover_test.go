@@ -448,12 +448,7 @@ func TestSafeFailoverCluster(t *testing.T) {
 		t.Errorf("token %d after %d", next.Token, lost.Token)
 	}
 
-	// Neither a lock's slot nor a marker's pauses a client when it migrates, as long as the term
-	// lasts. Each server that begins to follow the new primary changes the term.
-	eventually(t, "both other servers follow the new primary", func() bool {
-		return strings.Count(fmt.Sprint(lagging.MustDo("INFO", "replication")), "state=online") == 2
-	})
-	grant(t, b, "free")
+	// Neither a lock's slot nor a marker's pauses a client when it migrates.
 	lease := mustAcquire(t, b, request(elsewhere, "a", time.Hour))
 	c.MigrateSlot(c.slotOf(elsewhere), lagging)
 	c.MigrateSlot(c.Slot(fmt.Sprint(lagging.MustDo("KEYS", "*:p").([]any)[0])), other)
@@ -461,4 +456,46 @@ func TestSafeFailoverCluster(t *testing.T) {
 	must(t, b.Release(t.Context(), lease))
 	eventually(t, "the migrated key is granted", func() bool { _, err := try(t, b, elsewhere, "o"); return err == nil })
 	grant(t, b, "free")
+}
+
+// The term changes after a marker has left its shard. The connections are younger than the
+// pause, so only the former marker shows that the pause is over.
+func TestSafeFailoverMarkerMigrates(t *testing.T) {
+	t.Parallel()
+	c := &clusterTest{Cluster: servers.StartCluster(t, 2, 4, "--cluster-node-timeout", "15000"), prefix: "dlm:"}
+	connect := func() *redislock.Backend {
+		client := cluster(c.Cluster)(nil)
+		t.Cleanup(func() { client.Close() })
+		return backend(t, client, safe)
+	}
+	primary := c.PrimaryOf(c.slotOf("free"))
+	other := primary
+	for i := 0; other == primary; i++ {
+		other = c.PrimaryOf(c.slotOf(fmt.Sprint(i)))
+	}
+	markers := func() []any { return primary.MustDo("KEYS", "*:p").([]any) }
+	b := connect()
+	inStep(t, primary, 2)
+	wantPause(t, b, "for another")
+	primary.MustDo("HSET", fmt.Sprint(markers()[0]), "since", "0")
+	grant(t, b, "free")
+
+	migrate := func(disconnect func()) {
+		c.MigrateSlot(c.Slot(fmt.Sprint(markers()[0])), other)
+		disconnect()
+		inStep(t, primary, 2)
+		eventually(t, "the client has the new slot map, and has written a marker", func() bool {
+			if lease, err := try(t, b, "free", "o"); err == nil {
+				must(t, b.Release(t.Context(), lease))
+			}
+			return len(markers()) > 0
+		})
+	}
+	migrate(func() { c.ReplicaOf(primary).MustDo("CLIENT", "KILL", "TYPE", "master") })
+	grant(t, b, "free")
+	grant(t, connect(), "free")
+
+	// Together, the two replicas may have been a majority elsewhere.
+	migrate(func() { primary.MustDo("CLIENT", "KILL", "TYPE", "slave") })
+	wantPause(t, b, "for another")
 }

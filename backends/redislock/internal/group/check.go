@@ -48,6 +48,9 @@ type Status struct {
 	// and Strangers are present but no members.
 	Quorum                     int
 	Members, Absent, Strangers []string
+
+	// Marker is the one from which the status was derived.
+	Marker Marker
 }
 
 // Open reports whether the primary may grant.
@@ -64,10 +67,17 @@ func (s Status) TooManyReplicas() string {
 
 // Check brings a primary's marker up to date and returns its status.
 func (r Rules) Check(ctx context.Context, s Server) (Status, error) {
+	return r.CheckAfter(ctx, s, Marker{})
+}
+
+// CheckAfter is [Rules.Check] for a primary whose marker has been replaced, as happens when
+// cluster slots migrate. Former is the marker of an earlier status that was open. If a quorum
+// of its members has followed the primary since then, the new marker needs no pause.
+func (r Rules) CheckAfter(ctx context.Context, s Server, former Marker) (Status, error) {
 	p, m, err := s.Read(ctx)
-	for i := 0; err == nil && i < maxUpdates && r.outdated(p, m); i++ {
+	for i := 0; err == nil && i < maxUpdates && (r.outdated(p, m) || r.mayInherit(p, m, former)); i++ {
 		term, before := p.Term, m
-		if err := r.update(ctx, s, p, m); err != nil {
+		if err := r.update(ctx, s, p, m, former); err != nil {
 			return Status{}, err
 		}
 		p, m, err = s.Read(ctx)
@@ -82,7 +92,7 @@ func (r Rules) Check(ctx context.Context, s Server) (Status, error) {
 }
 
 // update stops without an error if the term or the marker changes meanwhile.
-func (r Rules) update(ctx context.Context, s Server, p Primary, m Marker) error {
+func (r Rules) update(ctx context.Context, s Server, p Primary, m, former Marker) error {
 	id, ok, err := s.Identify(ctx, p.Term.ReplID)
 	if err != nil || !ok {
 		return err
@@ -93,7 +103,9 @@ func (r Rules) update(ctx context.Context, s Server, p Primary, m Marker) error 
 		return err
 	}
 	p.Now = swapped.Now // ages must count back from a time after they were read
-	_, err = s.Swap(ctx, p.Term, r.confirm(p, id, m, swapped.Acked), 0)
+	m = r.confirm(p, id, m, swapped.Acked)
+	m.Since = r.inheritedSince(p, m, former, swapped.Acked)
+	_, err = s.Swap(ctx, p.Term, m, 0)
 	return err
 }
 
@@ -109,6 +121,7 @@ func (r Rules) status(p Primary, m Marker) Status {
 	s := Status{
 		Term: p.Term, Acks: r.acks(p, m), Replicas: max(len(p.live()), len(m.listed())-1), Alone: len(p.Replicas) == 0,
 		Quorum: r.quorum(m), Members: m.Members, Absent: without(m.listed(), m.present(p)...), Strangers: without(m.present(p), m.Members...),
+		Marker: m,
 	}
 	s.Remaining, s.Begun = r.remaining(p, m)
 	if len(m.Members) == 0 {

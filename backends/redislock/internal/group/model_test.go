@@ -99,6 +99,9 @@ func explore(p protocol, s setup, seeds int, failure func(*run) string) string {
 	for seed := range seeds {
 		s.agesDenied = seed%4 == 0
 		g, r := newGenerator(seed), play(p, s, nil)
+		if s.migrates {
+			g.moves = append(g.moves, "migrate P", "migrate P; acquire P")
+		}
 		var steps []step
 		for len(steps) < stepsPerRun && r.violation == "" {
 			for _, st := range g.next(r) {

@@ -29,6 +29,12 @@ type identifying struct{}
 
 func (identifying) check(r *run, s *server) view {
 	status, err := r.rules.Check(context.Background(), &session{run: r, server: s})
+	if r.migrates && status.Remaining > 0 {
+		status, err = r.rules.CheckAfter(context.Background(), &session{run: r, server: s}, r.opened[s])
+	}
+	if status.Open() && (r.opened[s].Term.ReplID != status.Term.ReplID || !r.idleClient) {
+		r.opened[s] = status.Marker
+	}
 	return view{term: status.Term, acks: status.Acks, open: err == nil && status.Open()}
 }
 

@@ -128,6 +128,23 @@ func followedSince(p Primary, id Identity, m Marker, spare int) time.Time {
 	return since
 }
 
+// inheritedSince returns the start of a marker's pause after some replicas have acknowledged
+// it. That is the start which the primary's former marker would have now, if it is earlier.
+// The quorum is one of the former members, because the new list may lack some of them.
+func (r Rules) inheritedSince(p Primary, m, former Marker, acked int) time.Time {
+	spare := acked - r.acks(p, former)
+	stayed := spare >= 0 && followedSince(p, Identity{}, former, spare).Before(p.Now)
+	if stayed && former.Since.Before(m.Since) {
+		return former.Since
+	}
+	return m.Since
+}
+
+// mayInherit reports whether a former marker would shorten the pause if all live replicas responded.
+func (r Rules) mayInherit(p Primary, m, former Marker) bool {
+	return r.inheritedSince(p, m, former, len(p.live())).Before(m.Since)
+}
+
 // forget removes the servers that an operator has named, unless they are present.
 func (r Rules) forget(p Primary, m Marker) Marker {
 	gone := without(m.Forget, m.present(p)...)

@@ -23,6 +23,9 @@ type setup struct {
 	// amnesia is how often a server may become a primary although its marker lacks a member,
 	// because it has lost its data or was never a member. It is negative for no limit.
 	amnesia int
+	// migrates lets markers leave with their cluster slots. With idleClient, the former marker
+	// is the first that was open on a primary, and otherwise the last.
+	migrates, idleClient bool
 }
 
 // step is a verb and its arguments; see testdata/traces.txt.
@@ -49,6 +52,8 @@ type run struct {
 	views   map[*server]view
 	holders []*holder
 	owners  int
+	// opened has the former marker of each server.
+	opened map[*server]group.Marker
 	// admitted has the addresses that have ever been members.
 	admitted map[string]bool
 
@@ -62,7 +67,7 @@ type run struct {
 func newRun(p protocol, s setup) *run {
 	return &run{
 		world: newWorld(s.started, s.total), setup: s, protocol: p, rules: group.Rules{Replicas: s.replicas, Pause: ttl},
-		views: map[*server]view{}, admitted: map[string]bool{},
+		views: map[*server]view{}, opened: map[*server]group.Marker{}, admitted: map[string]bool{},
 	}
 }
 
@@ -112,6 +117,8 @@ func (r *run) apply(st step) bool {
 			h.server = s
 		}
 		return true
+	case "migrate":
+		return r.migrate(s)
 	case "forget":
 		return r.forget(s, other)
 	}
@@ -186,6 +193,21 @@ func (r *run) forget(s, gone *server) bool {
 		return false
 	}
 	s.marker.Forget = []string{gone.name}
+	r.write(s)
+	return true
+}
+
+// migrate removes a primary's marker. That is a form of amnesia, so beyond the setup's limit
+// only the record of the pause is removed.
+func (r *run) migrate(s *server) bool {
+	if !s.isPrimary() {
+		return false
+	}
+	s.marker.Since = time.Time{}
+	if r.mayLead(s, group.Marker{}, true) {
+		s.marker = group.Marker{}
+		s.restarted = true // the replicas lose the list too, so their promotion counts as amnesia
+	}
 	r.write(s)
 	return true
 }
