@@ -170,4 +170,11 @@ var failoverMutants = []mutant{
 		new:  "former, len(p.Replicas))",
 		pkg:  "./backends/redislock/internal/group", test: "^TestPauseAfterMigration$",
 	},
+	{
+		name: "redis/forgetting-without-a-majority-skips-the-pause",
+		file: "backends/redislock/internal/group/rules.go",
+		old:  "r.forget(p, m, spare >= 0)",
+		new:  "r.forget(p, m, true)",
+		pkg:  "./backends/redislock/internal/group", test: "^TestModelFollowsTraces$",
+	},
 }

@@ -94,7 +94,8 @@ func foreign(p Primary, m Marker) bool {
 
 // confirm returns the marker after some replicas have acknowledged it in the primary's term.
 func (r Rules) confirm(p Primary, id Identity, m Marker, acked int) Marker {
-	if spare := acked - r.acks(p, m); spare >= 0 {
+	spare := acked - r.acks(p, m)
+	if spare >= 0 {
 		m.Since = followedSince(p, id, m, spare)
 		m.Term, m.Followers, m.older.term = p.Term, p.followers(), p.Term
 	}
@@ -105,7 +106,7 @@ func (r Rules) confirm(p Primary, id Identity, m Marker, acked int) Marker {
 	if r.pauseIsOver(p, m) {
 		m.Shrunk = false
 	}
-	return r.forget(p, m)
+	return r.forget(p, m, spare >= 0)
 }
 
 // followedSince returns the time from which a quorum has followed the primary without a
@@ -146,10 +147,15 @@ func (r Rules) mayInherit(p Primary, m, former Marker) bool {
 }
 
 // forget removes the servers that an operator has named, unless they are present.
-func (r Rules) forget(p Primary, m Marker) Marker {
+func (r Rules) forget(p Primary, m Marker, hasQuorum bool) Marker {
 	gone := without(m.Forget, m.present(p)...)
 	members := without(m.Members, gone...)
 	if len(members) < len(m.Members) {
+		// Replicas that leave do not change the term. If no quorum has stayed, they may
+		// have granted locks elsewhere, so the pause begins again.
+		if !hasQuorum {
+			m.Since = time.Time{}
+		}
 		m.Shrunk = !r.pauseIsOver(p, m)
 		m.older.replicas = max(len(members)-1, 0)
 	}
