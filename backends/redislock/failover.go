@@ -215,6 +215,15 @@ func (g *failoverGuard) checkAlone(ctx context.Context, node string) (term, erro
 		return term{}, err
 	}
 	status, err := g.checkMarker(ctx, key)
+	// If the key has migrated, the check was redirected to another shard. The cluster client
+	// then reloads its slot map only in the background, whereas Primaries waits for that.
+	if err == nil && g.conn.Cluster != nil && g.primaryChanged(node, status) {
+		_, _ = g.conn.Primaries(ctx) // on failure, the old map stays
+	}
+	if current, keyErr := g.conn.MarkerKey(ctx, node); keyErr == nil && current != key {
+		key = current
+		status, err = g.checkMarker(ctx, key)
+	}
 	if err != nil {
 		return term{}, storeerr.NotApplied(err) // the marker is no effect of the caller's request
 	}
@@ -225,6 +234,14 @@ func (g *failoverGuard) checkAlone(ctx context.Context, node string) (term, erro
 	}
 	g.terms[node] = term{status}
 	return term{status}, nil
+}
+
+// primaryChanged reports whether a check has reached another primary than the node's last check.
+func (g *failoverGuard) primaryChanged(node string, status group.Status) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	last, known := g.terms[node]
+	return known && last.Term.ReplID != status.Term.ReplID
 }
 
 // checkMarker updates the marker in a key. A primary's marker gets another key when cluster

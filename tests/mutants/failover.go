@@ -177,4 +177,11 @@ var failoverMutants = []mutant{
 		new:  "r.forget(p, m, true)",
 		pkg:  "./backends/redislock/internal/group", test: "^TestModelFollowsTraces$",
 	},
+	{
+		name: "redis/pause-of-another-shard-applies",
+		file: "backends/redislock/failover.go",
+		old:  "keyErr == nil && current != key",
+		new:  "keyErr == nil && current == key",
+		pkg:  "./tests/redislock", test: "^TestSafeFailoverMarkerMigrates$",
+	},
 }

@@ -484,12 +484,6 @@ func TestSafeFailoverMarkerMigrates(t *testing.T) {
 		c.MigrateSlot(c.Slot(fmt.Sprint(markers()[0])), other)
 		disconnect()
 		inStep(t, primary, 2)
-		eventually(t, "the client has the new slot map, and has written a marker", func() bool {
-			if lease, err := try(t, b, "free", "o"); err == nil {
-				must(t, b.Release(t.Context(), lease))
-			}
-			return len(markers()) > 0
-		})
 	}
 	migrate(func() { c.ReplicaOf(primary).MustDo("CLIENT", "KILL", "TYPE", "master") })
 	grant(t, b, "free")
