@@ -43,8 +43,13 @@ func (h home) start(args ...string) *process {
 	return p.start()
 }
 
+// call runs dlm as a process. Inside the test's process, its SQLite calls would compete with
+// those of all parallel tests, and could miss the one second that dlm waits for the journal.
 func (h home) call(args ...string) (code int, stdout, stderr string) {
-	return call(h.t.Context(), map[string]string{"HOME": h.dir, "DLM_JOURNAL": ""}, args...)
+	h.t.Helper()
+	p := h.start(args...)
+	code = p.wait()
+	return code, p.stdout.String(), p.stderr.String()
 }
 
 func (h home) ok(args ...string) string {
@@ -59,8 +64,10 @@ func (h home) ok(args ...string) string {
 func (h home) holds(args ...string) []holdJSON {
 	h.t.Helper()
 	var result historyJSON
-	if err := json.Unmarshal([]byte(h.ok(append([]string{"history", "--json", "--connect-timeout=1m"}, args...)...)), &result); err != nil {
-		h.t.Fatal(err)
+	env := map[string]string{"HOME": h.dir, "DLM_JOURNAL": ""}
+	code, out, msg := call(h.t.Context(), env, append([]string{"history", "--json", "--connect-timeout=1m"}, args...)...)
+	if err := json.Unmarshal([]byte(out), &result); code != 0 || err != nil {
+		h.t.Fatalf("dlm history %v: exit code %d, %v: %s", args, code, err, msg)
 	}
 	return result.Holds
 }
