@@ -6,7 +6,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 root=$PWD
-releases=(5bd436e 064949a 7b5c4ac 07d95f15)
+releases=(5bd436e 064949a 7b5c4ac 07d95f15) # oldest first
 : "${1:?is missing: run make compat}"
 
 # A fixed path keeps the releases' packages in the build cache.

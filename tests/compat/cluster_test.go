@@ -22,9 +22,15 @@ const (
 
 // isRecent reports whether a release's command or source tree has the history, the clients,
 // and the MySQL and Kubernetes backends.
-func isRecent(path string) bool {
-	name := "dlm-" + strings.TrimPrefix(filepath.Base(path), "dlm-")
-	return name != releaseWithoutDaemon && name != firstDaemonRelease
+func isRecent(path string) bool { return atLeast(path, "7b5c4ac") }
+
+// atLeast reports whether a command or source tree is of this release or a later version.
+// scripts/compat.sh lists the releases in order.
+func atLeast(path, release string) bool {
+	position := func(path string) int {
+		return slices.IndexFunc(oldSources, func(source string) bool { return strings.HasSuffix(path, filepath.Base(source)) })
+	}
+	return path == newBinary || position(path) >= position(release)
 }
 
 func recent(releases []string) []string {

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/go-dlm/dlm/internal/longtest"
 	"github.com/go-dlm/dlm/tests/rig"
 	"github.com/go-dlm/dlm/tests/servers"
 )
@@ -70,6 +71,10 @@ func TestReleaseBesideCurrent(t *testing.T) {
 					passRecords(t, command{old, url}, command{newBinary, url})
 				}
 			})
+			// Starting servers takes most of the time, so the gate goes back only one release.
+			if !longtest.Enabled && old != oldBinaries[len(oldBinaries)-1] {
+				continue
+			}
 			t.Run(kind.Name+"/created by the current version", func(t *testing.T) {
 				url := rig.PatientURL(kind.Start(t).URL)
 				alternate(t, command{newBinary, url}, command{old, url}, 0)

@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"syscall"
 	"testing"
 
@@ -16,9 +15,7 @@ import (
 
 // Pools, takeover and shards are made of keys and labels that are the same on every store.
 func TestSharingBesideRelease(t *testing.T) {
-	releases := slices.DeleteFunc(recent(oldBinaries), func(old string) bool {
-		return strings.HasSuffix(old, "7b5c4ac") // it lacks these patterns
-	})
+	releases := slices.DeleteFunc(slices.Clone(oldBinaries), func(old string) bool { return !atLeast(old, "07d95f15") })
 	forEachRelease(t, releases, func(t *testing.T, old string) {
 		for pattern, share := range map[string]func(t *testing.T, a, b command){"pool": sharePool, "takeover": shareTick, "shards": shareShards} {
 			for first, binaries := range map[string][2]string{"the release": {old, newBinary}, "the current version": {newBinary, old}} {

@@ -40,7 +40,7 @@ func passData(t *testing.T, writer, reader string) {
 	first, second := nodes[0], nodes[1]
 	first.start(writer, patientWaiters).WaitReady()
 	inSnapshot := populate(first, "snapshot/")
-	if writer == newBinary {
+	if isRecent(writer) {
 		first.FillLog(256)
 	} else {
 		first.FillLog(18) // the release keeps 2,048 entries of any size
@@ -61,9 +61,9 @@ func passData(t *testing.T, writer, reader string) {
 
 	first.start(reader, patientWaiters).WaitReady()
 	expectLocks(first, want)
-	// The releases continue with the next token. This version raises the counter at its start.
+	// Before 07d95f15, a node continues with the next token. Since then it raises the counter at its start.
 	restarted := nextToken(first)
-	if restarted <= last || reader != newBinary && restarted != last+1 {
+	if restarted <= last || !atLeast(reader, "07d95f15") && restarted != last+1 {
 		t.Fatalf("got token %d after %d", restarted, last)
 	}
 
