@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the tests of one store: its packages, and its rows of the fault table.
+# Runs the tests of one store: its packages without the load tests, and its rows of the fault table.
 # Usage: test-store.sh STORE
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -27,7 +27,8 @@ if [[ -z ${DLM_TEST_SKIPS:-} ]]; then
 	scripts/install-servers.sh "$store"
 	exec scripts/temp-home.sh "$0" "$store"
 fi
-scripts/go-test.sh -count 1 -timeout 10m -p 2 "${packages[@]}"
+source .ci/load.sh
+scripts/go-test.sh -count 1 -timeout 10m -p 2 -skip "$(needs_idle_machine)" "${packages[@]}"
 if [[ -n $rows ]]; then
 	scripts/go-test.sh -count 1 -timeout 10m -run "^TestFaultTable\$/^$rows" ./tests/faulttable
 fi
