@@ -2,7 +2,8 @@
 # The load tests: overloads, crowds, and others whose result depends on the CPU time that they
 # get. The gate skips them, and `.ci/nightly load` runs each alone.
 
-# A package, and a pattern for go test -run. It is skipped in all packages.
+# A package, and a pattern for go test -run. The gate skips it in all packages, so no other
+# may have a test of that name.
 load_tests=(
 	'./tests/bench      ^TestSmoke$'
 	'./tests/clients    ^TestScenarios$/^many_(waiters|locks)$'

@@ -19,9 +19,11 @@ part() {
 }
 
 # run COMMAND... prints a command of a part and runs it. If it fails, so does the part, after
-# its other commands. tools/tiers reads the printed commands.
+# its other commands. tools/tiers reads the printed commands. Whatever a part does without
+# `run` also happens in a dry run.
 run() {
 	local word line=+
+	kill -0 $$ 2>/dev/null || exit # the script was killed, but not this subshell
 	for word; do
 		[[ $word =~ ^[[:alnum:]_./,:=-]+$ ]] || word=${word@Q}
 		line+=" $word"
@@ -75,6 +77,12 @@ add_row() {
 # run_parts ARGUMENT... runs the parts that the arguments name, and prints their table.
 run_parts() {
 	local argument name selected=() verdict=passed table='part        result     time  not checked'
+	for name in $(compgen -A function part_); do
+		if [[ $name != part_setup && -z ${summaries[${name#part_}]:-} ]]; then
+			echo "$0: nothing runs $name; declare it with: part ${name#part_} SUMMARY" >&2
+			return 2
+		fi
+	done
 	for argument; do
 		case $argument in
 		-h | --help)
@@ -101,7 +109,8 @@ run_parts() {
 	DLM_TEST_UNCHECKED=$(mktemp)
 	export DLM_TEST_UNCHECKED
 	trap 'rm -f "$DLM_TEST_UNCHECKED"' EXIT
-	trap 'exit 130' INT # go test exits normally on an interrupt, so the next command would start
+	# go test exits normally on an interrupt, so the next command would start.
+	trap 'printf "\n%s\n" "$table"; exit 130' INT
 
 	run_part setup
 	for name in "${selected[@]}"; do

@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"flag"
+	"fmt"
 	"io"
 	"path"
 	"regexp"
@@ -40,7 +41,7 @@ func parseGoTest(module string, args []string) (goTest, error) {
 		flags.Bool(name, false, "")
 	}
 	if err := flags.Parse(args); err != nil {
-		return goTest{}, err
+		return goTest{}, fmt.Errorf("%w; use scripts/go-test.sh for -race, or add the flag to parseGoTest", err)
 	}
 	if slices.ContainsFunc(flags.Args(), func(arg string) bool { return strings.HasPrefix(arg, "-") }) {
 		return goTest{}, errors.New("put the flags before the packages")

@@ -10,7 +10,8 @@
 //
 //   - Some command runs each Go test, example, fuzz test and benchmark, with all its subtests.
 //   - If a test's file uses package longtest, a command with the tag "long" does so too.
-//   - Each alternative of a -run or -skip pattern matches a test.
+//   - Each alternative of a -run or -skip pattern matches a top-level test; one of -skip, in
+//     one package only.
 //   - Each Python and TypeScript test file is where its runner looks, and that runner runs.
 //   - Some command sets each build tag that the toolchain does not set itself.
 //   - Each Make target is run by a tier, or is an argument.
@@ -29,6 +30,9 @@ func main() {
 	faults, err := check(os.Args[1:])
 	for _, f := range faults {
 		fmt.Fprintln(os.Stderr, "tiers:", f)
+	}
+	if len(faults) > 0 {
+		fmt.Fprintln(os.Stderr, "tiers: correct the name or tag, or add a command to .ci/run or .ci/nightly; both run on linux/amd64")
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "tiers:", err)

@@ -58,7 +58,7 @@ func TestCheck(t *testing.T) {
 		"test data":      {change: files{"testdata/b_test.go": newTest}},
 		"skipped test":   {files{".ci/nightly": tier("", slow)}, []string{"no tier runs TestCrowd"}},
 		"skipped rows":   {files{".ci/nightly": tier("", crowd)}, []string{"no tier runs TestTable/^slow$"}},
-		"namesake":       {files{"b/b_test.go": "package b\nfunc TestCrowd()"}, []string{"b/b_test.go: no tier runs TestCrowd"}},
+		"namesake":       {files{"b/b_test.go": "package b\nfunc TestCrowd()"}, []string{"b/b_test.go: no tier runs TestCrowd", "does in [a b]"}},
 		"new tag":        {files{"a/b_test.go": "//go:build soak\n\n" + newTest}, []string{"runs TestNew", "build tag soak"}},
 		"known tag":      {files{"a/b_test.go": "//go:build long\n\n" + newTest}, []string{"runs TestNew"}},
 		"no detector":    {files{"a/b_test.go": "//go:build !race\n\n" + newTest}, []string{"runs TestNew"}},

@@ -24,6 +24,7 @@ func TestParts(t *testing.T) {
 		"a part breaks":       {tier(mark, "false; run mark 1", "run mark 2"), "", 1, "2", `a +FAILED.*\nb +passed`},
 		"by name":             {tier(mark, "run false", "run mark 2"), "b", 0, "2", `setup +passed.*\nb +passed`},
 		"unknown name":        {tier(mark, "run mark 1"), "a z", 2, "", `no part or option 'z'`},
+		"undeclared part":     {tier("part_z() { :; }", ":"), "", 2, "", `nothing runs part_z`},
 		"list":                {tier(mark, "run mark 1", "run mark 2"), "--list", 0, "", `^a\nb\n$`},
 		"dry run":             {tier(mark, "run mark '1 2'"), "--dry-run", 0, "", `\+ mark '1 2'\n$`},
 		"unchecked, counted":  {tier("", unchecked, ":"), "", 0, "", `a +passed.* 1\nb +passed.* 0\n`},

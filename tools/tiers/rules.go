@@ -44,7 +44,8 @@ func notRun(t test, commands []goTest) string {
 	return missing
 }
 
-// checkPatterns finds the patterns of tests that were renamed or removed.
+// checkPatterns finds the patterns of tests that were renamed or removed, and tests that are
+// skipped only because they have the name of another.
 func checkPatterns(s *source, p *plan) (faults []string) {
 	for _, g := range p.goTests {
 		for _, run := range g.run {
@@ -54,8 +55,8 @@ func checkPatterns(s *source, p *plan) (faults []string) {
 		}
 		// Commands with different packages and tags share one list of tests to skip.
 		for _, skip := range g.skip {
-			if !slices.ContainsFunc(s.tests, func(t test) bool { return skip.test.MatchString(t.name) }) {
-				faults = append(faults, fmt.Sprintf("-skip %s matches no test", skip.test))
+			if dirs := s.dirsWith(skip.test); len(dirs) != 1 {
+				faults = append(faults, fmt.Sprintf("-skip %s must match tests in one package, but does in %s", skip.test, dirs))
 			}
 		}
 	}
@@ -74,7 +75,7 @@ var clientRunners = map[string]*regexp.Regexp{
 func checkClientTests(s *source, p *plan) (faults []string) {
 	for _, file := range s.clientTests {
 		if !p.runsClientTest(file) {
-			faults = append(faults, file+": no tier runs this file")
+			faults = append(faults, fmt.Sprintf("%s: no tier runs this file; the runners find %s", file, slices.Sorted(maps.Keys(clientRunners))))
 		}
 	}
 	return faults
@@ -89,8 +90,9 @@ func (p *plan) runsClientTest(file string) bool {
 	return false
 }
 
-// toolchainTag matches the tags that the go command sets for a platform, a version or a flag.
-var toolchainTag = regexp.MustCompile(`^(linux|darwin|dragonfly|(free|net|open)bsd|windows|unix|amd64|arm64|cgo|race|go1\.\d+)$`)
+// toolchainTag matches the tags that the go command sets for a platform, a version or a flag,
+// and the conventional one of a generator.
+var toolchainTag = regexp.MustCompile(`^(linux|darwin|dragonfly|(free|net|open)bsd|windows|unix|amd64|arm64|cgo|ignore|race|go1\.\d+)$`)
 
 func checkTags(s *source, p *plan) (faults []string) {
 	for _, tag := range slices.Sorted(maps.Keys(s.tags)) {

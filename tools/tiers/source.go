@@ -34,7 +34,7 @@ var (
 	testFunction   = regexp.MustCompile(`^(Test|Example|Fuzz|Benchmark)($|\P{Ll})`)
 	clientTestFile = regexp.MustCompile(`^test_.*\.py$|_test\.py$|\.(test|spec)\.[cm]?[jt]s$`)
 	tagName        = regexp.MustCompile(`[\w.]+`)
-	makeRule       = regexp.MustCompile(`(?m)^(\w[\w ./-]*):($|[^=])`)
+	makeRule       = regexp.MustCompile(`(?m)^(\w[\w ./%-]*):($|[^=])`)
 )
 
 // readSource reads the files that git does not ignore.
@@ -98,6 +98,16 @@ func (s *source) addGoFile(file string) error {
 		}
 	}
 	return nil
+}
+
+// dirsWith returns the directories that have a test whose name matches.
+func (s *source) dirsWith(name *regexp.Regexp) (dirs []string) {
+	for _, t := range s.tests {
+		if dir := path.Dir(t.file); name.MatchString(t.name) && !slices.Contains(dirs, dir) {
+			dirs = append(dirs, dir)
+		}
+	}
+	return dirs
 }
 
 // builtWith reports whether the test's file is compiled with these tags on linux/amd64.
