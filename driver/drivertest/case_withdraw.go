@@ -211,11 +211,14 @@ func callsEndWithTheirContexts(e *env) {
 	if e.h.Freeze != nil {
 		e.frozen.Store(true)
 		thaw := e.h.Freeze(e.t)
+		// The calls share one deadline. A backend may close a silent connection when the first
+		// call on it times out, and calls with a later deadline would then fail with that error.
+		ctx := e.within(e.unit)
 		g := e.group()
 		for what, call := range calls {
 			g.start(func() {
 				// That the call comes back at all is checked by guard.
-				err := call(e.within(e.unit))
+				err := call(ctx)
 				if what == given && errors.Is(err, driver.ErrNotApplied) {
 					return
 				}
