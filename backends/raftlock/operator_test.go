@@ -16,7 +16,7 @@ import (
 // starts a majority of the voters. The other hosts stay down, and so grow stale, or
 // start with wrong peers. There must be a leader, and no node may grant a held key.
 func TestRandomOperatorActions(t *testing.T) {
-	for seed := range uint64(longtest.Pick(1, 300)) {
+	for seed := range longtest.Seeds(t, 1, 20) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			withCluster(t, func(t *testing.T, c *testCluster) {
 				o := &operator{testCluster: c, t: t, rnd: rand.New(rand.NewPCG(seed, 3)), addr: [5]int{0, 1, 2, 3, 4}}

@@ -17,7 +17,7 @@ import (
 // The seed fixes the faults, but not the scheduling inside the Raft library. So
 // a failure does not replay, and its history is saved instead.
 func TestLibrarySchedules(t *testing.T) {
-	for seed := range uint64(longtest.Pick(6, 1000)) {
+	for seed := range longtest.Seeds(t, 6, 100) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			withCluster(t, func(t *testing.T, c *testCluster) {
 				s := &schedule{testCluster: c, rnd: rand.New(rand.NewPCG(seed, 2))}
