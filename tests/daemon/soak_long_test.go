@@ -22,10 +22,11 @@ import (
 
 var soakDuration = flag.Duration("soak", 8*time.Minute, "duration of TestSoak; less than the default has too few snapshots")
 
-// A cluster with default settings uses no more resources at the end of a steady load
-// than after its warm-up.
+// A cluster uses no more resources at the end of a steady load than after its warm-up.
+// Its only setting is a journal small enough to fill during the warm-up. This load would
+// take half an hour to fill one of the default size.
 func TestSoak(t *testing.T) {
-	cluster := servers.StartDLMCluster(t, 3, servers.DLMConfig{Program: dlmPath})
+	cluster := servers.StartDLMCluster(t, 3, servers.DLMConfig{Program: dlmPath, JournalSize: "16MB"})
 	endpoints := servers.DLMAddrs(cluster)
 	run := verifytest.Start(t, verify.Config{
 		Store: "raft", Open: verify.OpenURL, URL: func(client int) string { return "dlm://" + endpoints[client] },

@@ -26,6 +26,8 @@ type DLMConfig struct {
 	Partitions bool
 	// SlowDisks gives each node a [Disk], for [DLM.Disk].
 	SlowDisks bool
+	// JournalSize is the max_size of each node's journal, if it is not the default.
+	JournalSize string
 }
 
 // DLMSlowCommits is an argument of "dlm serve" that lets a commit take 4s instead of
@@ -112,6 +114,9 @@ func StartDLMCluster(tb TB, n int, cfg DLMConfig) []*DLM {
 			"serve", "--name", "n" + strconv.Itoa(i), "--listen", d.Addr(), "--data-dir", d.DataDir(),
 			"--peer-listen", d.peerAddr(), "--peer-advertise", peers[i], "--peers", strings.Join(peers, ","),
 		}, cfg.Args...)
+		if cfg.JournalSize != "" {
+			args = append(args, "--journal", "sqlite://"+d.DataDir()+"/history.db?max_size="+cfg.JournalSize)
+		}
 		d.index, d.mesh, d.ready, d.argv = i, mesh, d.checkReady, func() []string { return args }
 	})
 }
