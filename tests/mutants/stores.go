@@ -111,6 +111,13 @@ var storeMutants = []mutant{
 		pkg:  "./tests/redislock", test: "^TestExactQuarantine$",
 	},
 	{
+		name: "quorum/dead-ticket-keeps-position",
+		file: "backends/redislock/internal/quorum/lua/queue.lua",
+		old:  "if expires + lifetime > now then return number end",
+		new:  "if expires > 0 then return number end",
+		pkg:  "./tests/redislock", test: "^TestExactLeasesQuorum$",
+	},
+	{
 		name: "quorum/any-owner-renews",
 		file: "backends/redislock/internal/quorum/lua/record.lua",
 		old:  "return lock.owner == owner and (lock.token",

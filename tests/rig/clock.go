@@ -15,7 +15,7 @@ const tick = time.Microsecond
 const leaseTTL = time.Minute
 
 // ExactLeases checks to the microsecond when leases end. The store's clock must stand
-// still except in advance, and the backend's liveness window must be below a minute.
+// still except in advance, and the backend's liveness window must be below 40s.
 func ExactLeases(t *testing.T, b driver.Backend, advance func(time.Duration)) {
 	props := b.Properties()
 	kinds := map[string]driver.Request{"exclusive": {Limit: 1}}
@@ -115,6 +115,8 @@ var leaseCases = []struct {
 		k.endsIn(k.follows(first, k.acquire()), leaseTTL)
 	}},
 	{"dead waiter", nil, func(k clockedKey) { k.endsIn(k.releaseToWaiter(), k.ticketLife()-time.Second) }},
+	{"waiter that returns in time", nil, func(k clockedKey) { k.returnsAfter(2*k.ticketLife()-tick, 2) }},
+	{"waiter that returns too late", nil, func(k clockedKey) { k.returnsAfter(2*k.ticketLife(), 3) }},
 	{"downgrade", func(p driver.Properties, kind string) bool { return p.Downgrade && kind == "exclusive" }, func(k clockedKey) {
 		lease := k.acquire()
 		k.advance(time.Second)
@@ -171,6 +173,30 @@ func (k *clockedKey) releaseToWaiter() driver.Lease {
 	k.advance(time.Second)
 	k.Must(k.b.Release(k.Ctx(), first))
 	return first
+}
+
+// returnsAfter queues the holder between two waiters, and asserts its position after it has
+// made no request for this long. The other two keep their tickets alive.
+func (k clockedKey) returnsAfter(absence time.Duration, want int) {
+	k.Helper()
+	enqueue := func(req driver.Request) (position int) {
+		k.Helper()
+		req.Enqueue = true
+		return k.Refused(k.b, req).Position
+	}
+	k.Granted(k.b, k.rival("first"))
+	enqueue(k.rival("ahead"))
+	enqueue(k.req)
+	for absence > 0 {
+		enqueue(k.rival("ahead"))
+		enqueue(k.rival("behind"))
+		step := min(absence, k.ticketLife()/2)
+		k.advance(step)
+		absence -= step
+	}
+	if got := enqueue(k.req); got != want {
+		k.Errorf("position %d, want %d", got, want)
+	}
 }
 
 func (k clockedKey) ticketLife() time.Duration { return k.b.Properties().LivenessWindow / 4 * 3 }

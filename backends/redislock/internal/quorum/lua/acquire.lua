@@ -14,7 +14,7 @@ if repeated then retain(lock, retention) end -- lets a full server update the ma
 local wait = quarantineLeft(ARGV[8])
 if wait > 0 then return {0, now, 0, '', wait, 0, 0, 0, runID} end
 
-local ticket = lock.queued and tonumber(call('ZSCORE', queue, owner)) or 0
+local ticket = ticketNumber(owner)
 local queued = ticket > 0 and 1 or 0
 if repeated or (firstWaiter() or owner) == owner and not lock.owner then
   local mark, field = readMark(lock)

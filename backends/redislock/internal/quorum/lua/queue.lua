@@ -10,6 +10,16 @@ local function removeTicket(owner)
   end
 end
 
+-- Returns the number of the owner's ticket, or 0. It removes one that has lost its position.
+local function ticketNumber(owner)
+  local number = lock.queued and tonumber(call('ZSCORE', queue, owner))
+  if not number then return 0 end
+  local expires, lifetime = unpack(call('HGET', lock.key, 's' .. owner) or pack(0, 0))
+  if expires + lifetime > now then return number end
+  removeTicket(owner)
+  return 0
+end
+
 -- Returns the first live waiter and its channel, and removes dead tickets before it.
 -- While the key is held nobody can be served, so it does not search past expired ones.
 local function firstWaiter()
