@@ -15,12 +15,15 @@ import (
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
-// commandsOf counts the commands that f makes the server run, also inside scripts.
+// commandsOf counts the commands that f makes the server run, also inside scripts. It leaves
+// out EVAL and INFO, with which a client checks the server's topology once a minute.
 func commandsOf(s *servers.Redis, f func()) (n int64) {
 	before := s.Commands()
 	f()
 	for name, calls := range s.Commands() {
-		n += calls - before[name]
+		if name != "eval" && name != "info" {
+			n += calls - before[name]
+		}
 	}
 	return n
 }
