@@ -62,14 +62,16 @@ var endings = map[string]struct {
 
 func TestDistinctKeysFitSmallServer(t *testing.T) {
 	t.Parallel()
-	for _, name := range []string{"release", "expiry"} {
+	// The record of an expired lock stays for over 30s, as a margin for a step of the clock.
+	// The server has room for about 24,000 of them.
+	for name, keys := range map[string]int{"release": 100_000, "expiry": 15_000} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			r := newRig(t, &servers.RedisConfig{Args: []string{"--maxmemory", "8mb", "--maxmemory-policy", "noeviction"}})
 			b, began := r.backend(redislock.Options{}), time.Now()
 			const workers = 32
 			concurrently(workers, func(w int) {
-				for i := w; i < longtest.Pick(1500, 100_000); i += workers {
+				for i := w; i < longtest.Pick(1500, keys); i += workers {
 					lease, err := b.Acquire(t.Context(), request(fmt.Sprint("order:", i), "a", endings[name].ttl))
 					if err == nil {
 						err = endings[name].end(t.Context(), b, lease)
