@@ -43,6 +43,10 @@ const (
 	// EventForced reports that [Manager.ForceRelease] removed a lock. Token and
 	// Value identify that lock.
 	EventForced
+	// EventShardFailed reports that the function of a shard group has failed, or has not
+	// returned within the drain timeout. Key is the shard's, Err the reason, and Duration
+	// how long the call or the drain took.
+	EventShardFailed
 )
 
 // Event describes something that a [Manager] did. Fields that do not apply to its

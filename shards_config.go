@@ -8,8 +8,9 @@ import (
 	"github.com/go-dlm/dlm/internal/shard"
 )
 
-// ShardConfig configures a member of a [ShardGroup]. A nil *ShardConfig or a zero
-// field selects the default. The group keeps a copy. Members may differ in all fields.
+// ShardConfig configures a member of a [ShardGroup] or a [NamedShardGroup]. A nil
+// *ShardConfig or a zero field selects the default. The group keeps a copy.
+// Members may differ in all fields.
 type ShardConfig struct {
 	// MemberID is what [ShardGroup.Owners] and operators see of this member, such as
 	// its address. It must be at most 100 bytes of printable UTF-8 without spaces, and
@@ -25,17 +26,21 @@ type ShardConfig struct {
 	PollInterval time.Duration
 	// BalanceDelay is how long a new member takes only shards that are free or whose
 	// owner is leaving. If it replaces a member that leaves within this time, as in a
-	// rolling deploy, it gets that member's shards and the others keep theirs. A
-	// negative value means no delay. Defaults to 5s.
+	// rolling deploy, it gets that member's shards and the others keep theirs. While
+	// members keep restarting, a new one first waits for up to eight TTLs. A negative
+	// value means neither delay. Defaults to 5s.
 	BalanceDelay time.Duration
 	// DrainTimeout is how long a shard's function gets to return after its context has
 	// ended. The shard then moves anyway, and only a resource that checks the token is
 	// safe from that function. Defaults to 15s.
 	DrainTimeout time.Duration
 	// MaxFailures is how many times in a row the function may fail for one shard
-	// before the member leaves the group, so that another can try. A call that has run
-	// for a TTL starts the count again. A negative value means no limit. Defaults to
-	// 10, which takes about 16s if the function fails at once.
+	// before the member leaves the group. Until then it keeps the shard. A call that has
+	// run for a TTL starts the count again. A negative value means no limit.
+	//
+	// By default a member passes a failing shard on and stays. It leaves only if no shard
+	// has ever worked on it, after the tenth failure of one shard. That takes about 16s if
+	// the function fails at once, and longer while another member runs the shard.
 	MaxFailures int
 }
 
@@ -44,7 +49,6 @@ const (
 	defaultShardPoll         = time.Second
 	defaultShardBalanceDelay = 5 * time.Second
 	defaultShardDrain        = 15 * time.Second
-	defaultShardMaxFailures  = 10
 )
 
 // withDefaults validates the configuration and fills in the defaults. label is the
@@ -78,7 +82,6 @@ func (c *ShardConfig) withDefaults(label string) (ShardConfig, error) {
 	cfg.PollInterval = cmp.Or(cfg.PollInterval, defaultShardPoll)
 	cfg.BalanceDelay = cmp.Or(cfg.BalanceDelay, defaultShardBalanceDelay)
 	cfg.DrainTimeout = cmp.Or(cfg.DrainTimeout, defaultShardDrain)
-	cfg.MaxFailures = cmp.Or(cfg.MaxFailures, defaultShardMaxFailures)
 	return cfg, nil
 }
 

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/go-dlm/dlm/internal/backend/task"
 	"github.com/go-dlm/dlm/internal/shard"
 )
 
@@ -15,10 +16,11 @@ import (
 // group's key, and all its shards end with that lock. Otherwise a member with another number
 // of shards could be admitted while this one still works.
 //
-// One goroutine polls the store and decides (shards_poll.go). Each shard that the member has
-// asked for is a task with a goroutine of its own.
+// One goroutine polls the store and decides: on the member's share (shards_poll.go), on
+// failing shards (shards_offer.go), and on those that stay without an owner (shards_patrol.go).
+// Each shard that the member has asked for is a task with a goroutine of its own.
 type shardMember struct {
-	g    *ShardGroup
+	g    *shardGroup
 	name shard.Name
 	lock *Lock
 	work *shardWork
@@ -28,12 +30,18 @@ type shardMember struct {
 	leave   context.CancelFunc // ends staying
 	wg      sync.WaitGroup     // the tasks
 
-	// lastHolders has each shard's holder at the member's last read of it, if any. It says
-	// where to look first. Only the polling goroutine uses it.
-	lastHolders []shard.Name
+	// Only the polling goroutine uses these.
+	list        *shard.List
+	listChanged time.Time             // zero if the member has joined with this list
+	lastHolders map[string]shard.Name // at the last read of each shard; they say where to look first
+	marks       map[string]*Lock      // by label
+	markedAt    time.Time             // when the last one was added
+	restarts    shard.Restarts
+	pace        shard.Pace
+	vacancies   shardVacancies
 
 	mu       sync.Mutex
-	tasks    map[int]*shardTask
+	tasks    map[string]*shardTask
 	failing  bool    // the last request for a shard has failed for a reason other than a conflict
 	err      error   // why the member leaves before its context has ended
 	leftover []error // of the releases since it began to leave
@@ -42,13 +50,20 @@ type shardMember struct {
 // shardTask is a member's request for one shard, and then its work on it. shardMember.mu
 // guards the fields.
 type shardTask struct {
-	cancel context.CancelCauseFunc
-	held   bool // the lock has been granted
-	ending bool // the member has withdrawn the request, or is giving the shard up
+	cancel  context.CancelCauseFunc
+	wanted  chan struct{} // receives when a successor waits for the failing shard
+	offered bool          // the request is for another member's failing shard, and outside the quota
+	held    bool          // the lock has been granted
+	ending  bool          // the member has withdrawn the request, or is giving the shard up
 }
 
-func newShardMember(ctx context.Context, g *ShardGroup, name shard.Name, lock *Lock, work *shardWork) *shardMember {
-	s := &shardMember{g: g, name: name, lock: lock, work: work, lastHolders: make([]shard.Name, g.shards), tasks: make(map[int]*shardTask)}
+func newShardMember(ctx context.Context, g *shardGroup, name shard.Name, lock *Lock, work *shardWork) *shardMember {
+	s := &shardMember{g: g, name: name, lock: lock, work: work, tasks: make(map[string]*shardTask)}
+	s.list = g.list.Load()
+	s.lastHolders = make(map[string]shard.Name)
+	s.marks = make(map[string]*Lock)
+	s.restarts.TTL = lock.TTL
+	s.vacancies.credit = rand.Float64() // so that members which start together take turns
 	s.ctx = lock.Context(context.WithoutCancel(ctx))
 	s.staying, s.leave = context.WithCancel(s.ctx)
 	return s
@@ -71,8 +86,9 @@ func (s *shardMember) serve(ctx context.Context) (lost bool, err error) {
 	s.lock.exitSection()
 
 	lost = s.lock.Err() != nil && ctx.Err() == nil && s.err == nil
-	// The mark goes last, or the member would seem to stay again.
+	// The marks go last, or the member would seem to stay and be healthy again.
 	s.release(s.lock)
+	s.dropMarks(nil)
 	if mark != nil {
 		s.release(mark)
 	}
@@ -85,18 +101,28 @@ func (s *shardMember) stay() {
 	// The first pause lets members that start together see each other before they take shards.
 	pause := cfg.quickPoll()
 	for {
-		sleep(s.staying, s.staying, pause-rand.N(pause/8+1))
+		s.pause(pause)
 		if s.staying.Err() != nil {
 			return
 		}
-		again := false
-		if members, ok := s.readMembers(s.staying); ok {
-			again = s.balance(s.staying, members)
-		}
+		again := s.poll(s.staying)
 		pause = cfg.PollInterval
 		if again && !s.isFailing() {
 			pause = cfg.quickPoll()
 		}
+	}
+}
+
+// pause waits for about d between two polls, or less if a shard begins to fail.
+func (s *shardMember) pause(d time.Duration) {
+	timer := time.NewTimer(d - d/16 + rand.N(d/8+1))
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-s.staying.Done():
+	case <-s.work.beganFailing:
+		// If the other shards fail too, they have done so by then, and one mark covers all.
+		sleep(s.staying, s.staying, s.g.cfg.quickPoll())
 	}
 }
 
@@ -113,17 +139,17 @@ func (s *shardMember) handOver() (mark *Lock) {
 	}
 	giveUp := time.AfterFunc(cfg.successorTimeout(), cancel)
 	defer giveUp.Stop()
-	mark, err := s.g.acquire(ctx, shard.MembersKey(s.g.name), &AcquireOptions{Shared: true, Label: s.name.LeavingLabel()})
+	mark, err := s.g.announce(ctx, s.name.LeavingLabel())
 	if err != nil {
 		return nil // the others take the shards once the membership has ended
 	}
 	for ctx.Err() == nil {
-		members, ok := s.readMembers(ctx)
+		roster, ok := s.readMembers(ctx)
 		if ok {
-			s.balance(ctx, members)
+			s.balance(ctx, s.newRound(roster))
 		}
 		_, active := s.countTasks()
-		if active == 0 || ok && len(members) == 0 {
+		if active == 0 || ok && len(roster.Staying(s.g.shards)) == 0 {
 			break
 		}
 		if active < unmoved {
@@ -164,33 +190,68 @@ func (s *shardMember) countTasks() (all, active int) {
 	return len(s.tasks), active
 }
 
-// take starts the task for a shard. The mutex is held.
-func (s *shardMember) take(state shard.State) {
+// take starts the task for a shard, unless it has one or the member is leaving.
+func (s *shardMember) take(r *shardRound, state shard.State) {
+	name := s.list.Names[state.Shard]
+	if r.roster.Fails(state.Holder, name) {
+		s.work.record(func(h *shard.Health) { h.Inherited(name, state.Holder) })
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.tasks[name] != nil || s.staying.Err() != nil {
+		return
+	}
 	ctx, cancel := context.WithCancelCause(s.ctx)
-	t := &shardTask{cancel: cancel}
-	s.tasks[state.Shard] = t
+	t := &shardTask{cancel: cancel, wanted: make(chan struct{}, 1), offered: r.accepted[state.Shard]}
+	s.tasks[name] = t
 	s.wg.Go(func() {
 		defer cancel(nil)
-		s.own(ctx, t, state)
+		s.own(ctx, t, name, state.Free)
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		delete(s.tasks, state.Shard)
+		delete(s.tasks, name)
 	})
 }
 
+// withdraw ends the request for a shard. One that has been granted meanwhile stays until it has a successor.
+func (s *shardMember) withdraw(i int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if t := s.tasks[s.list.Names[i]]; t != nil && !t.held {
+		t.end(ErrShardMoved)
+	}
+}
+
+// give lets a shard move to its successor. A failing one moves only if it fails once more.
+// Otherwise the first member to notice the end of an outage would get the shards of all others.
+func (s *shardMember) give(i int, failing bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch t := s.tasks[s.list.Names[i]]; {
+	case t == nil:
+	case failing && s.staying.Err() == nil:
+		task.Signal(t.wanted)
+	default:
+		t.end(ErrShardMoved)
+	}
+}
+
 // own acquires a shard, works on it until ctx ends, and releases it.
-func (s *shardMember) own(ctx context.Context, t *shardTask, state shard.State) {
+func (s *shardMember) own(ctx context.Context, t *shardTask, name string, free bool) {
 	// If another member is first to take a free shard, it will keep it. Waiting would be in vain.
-	lock, err := s.g.acquire(ctx, shard.Key(s.g.name, state.Shard), &AcquireOptions{Label: string(s.name), NoWait: state.Free})
+	lock, err := s.g.acquire(ctx, shard.NamedKey(s.g.name, name), &AcquireOptions{Label: string(s.name), NoWait: free})
+	if err == nil {
+		s.work.acquired(name)
+	}
 	s.mu.Lock()
 	t.held = err == nil
 	s.failing = err != nil && ctx.Err() == nil && !errors.Is(err, ErrHeld)
 	s.mu.Unlock()
 	if err != nil {
-		s.failIfFinal(err)
+		s.requestFailed(name, err)
 		return
 	}
-	s.work.run(ctx, lock, state.Shard, s.fail)
+	s.work.run(ctx, shardRun{name: name, lock: lock, wanted: t.wanted}, s.fail)
 	s.release(lock)
 }
 
@@ -220,11 +281,18 @@ func (s *shardMember) failIfFinal(err error) {
 	}
 }
 
+// requestFailed handles a failed request for a shard's key. A store or a policy can refuse a
+// single name, which must not stop the other shards.
+func (s *shardMember) requestFailed(name string, err error) {
+	if s.g.shards == shard.Named && errors.Is(err, ErrInvalid) {
+		reportShardFailure(s.lock, Event{Key: shard.NamedKey(s.g.name, name), Err: err})
+		return
+	}
+	s.failIfFinal(err)
+}
+
 func (s *shardMember) isFailing() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.failing
 }
-
-// patient reports whether the member is too new to take shards from members that stay.
-func (s *shardMember) patient() bool { return time.Since(s.lock.AcquiredAt) < s.g.cfg.BalanceDelay }

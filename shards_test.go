@@ -537,6 +537,7 @@ func TestShardsUnderFaults(t *testing.T) {
 					time.Sleep(time.Duration(rnd.Int64N(int64(shardTTL / 3))))
 				}
 				time.Sleep(4 * shardTTL) // the last fault, and what it leaves in the store
+				time.Sleep(maxJoinDelay) // the schedule can amount to a restart loop
 				f.settle()
 				if got := f.settle(); got != (record{}) {
 					t.Errorf("%+v after the faults, want no change", got)

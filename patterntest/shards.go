@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
 const (
@@ -23,6 +24,9 @@ const (
 var shardCases = []testCase{
 	{"SharesFollowTheMembers", shareShards},
 	{"AnotherSizeIsRefused", refuseShardCount},
+	{"FailingShardsMove", moveFailingShards},
+	{"AnIdleMembersShareIsTaken", takeIdleShare},
+	{"NamedShardsFollowTheList", followShardList},
 }
 
 func shardGroups(t *testing.T, cfg *Config) {
@@ -80,22 +84,33 @@ func newShardLog(s *stage) *shardLog {
 	return &shardLog{s: s, changed: make(chan struct{}, 1), owners: make(map[int]dlm.ShardOwner)}
 }
 
-// join starts a member on a new client. Canceling the result makes it leave.
-func (l *shardLog) join(id string, size int) *pending[*dlm.ShardGroup] {
+// join starts a member on a new client, whose function fails for some shards. Canceling the result makes it leave.
+func (l *shardLog) join(id string, size int, failing ...int) *pending[*dlm.ShardGroup] {
 	l.s.Helper()
-	cfg := &dlm.ShardConfig{MemberID: id, TTL: ttl, PollInterval: 100 * time.Millisecond, BalanceDelay: -1, DrainTimeout: patience}
-	g, err := dlm.NewShardGroup(l.s.open(nil).OptionsManager, groupName, size, cfg)
+	g, err := dlm.NewShardGroup(l.s.open(nil).OptionsManager, groupName, size, shardConfig(id))
 	if err != nil {
 		l.s.Fatal(err)
 	}
-	p := begin(l.s, func(ctx context.Context) (*dlm.ShardGroup, error) {
-		return g, g.Run(ctx, func(ctx context.Context, shard int) error {
+	return beginMember(l.s, g, func(ctx context.Context) error {
+		return g.Run(ctx, func(ctx context.Context, shard int) error {
+			if slices.Contains(failing, shard) {
+				return errors.New("the shard fails on this member")
+			}
 			l.work(ctx, id, shard)
 			return nil
 		})
 	})
+}
+
+func shardConfig(id string) *dlm.ShardConfig {
+	return &dlm.ShardConfig{MemberID: id, TTL: ttl, PollInterval: 100 * time.Millisecond, BalanceDelay: -1, DrainTimeout: patience, MaxFailures: -1}
+}
+
+// beginMember runs a member of a group until the result is canceled or the case ends.
+func beginMember[G *dlm.ShardGroup | *dlm.NamedShardGroup](s *stage, group G, run func(context.Context) error) *pending[G] {
+	p := begin(s, func(ctx context.Context) (G, error) { return group, run(ctx) })
 	// Leave before the client's manager is closed.
-	l.s.Cleanup(func() {
+	s.Cleanup(func() {
 		p.cancel()
 		<-p.done
 	})
@@ -110,10 +125,7 @@ func (l *shardLog) work(ctx context.Context, id string, shard int) {
 	}
 	l.owners[shard], l.tokens[shard] = dlm.ShardOwner{MemberID: id, Token: token}, token
 	l.mu.Unlock()
-	select {
-	case l.changed <- struct{}{}:
-	default:
-	}
+	task.Signal(l.changed)
 	<-ctx.Done()
 	if cause := context.Cause(ctx); !errors.Is(cause, dlm.ErrShardMoved) {
 		l.s.Errorf("%s had to stop on shard %d: %v, want a move", id, shard, cause)
@@ -121,6 +133,7 @@ func (l *shardLog) work(ctx context.Context, id string, shard int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.owners, shard)
+	task.Signal(l.changed)
 }
 
 // awaitShares waits until the members work on these numbers of shards, and returns the owners.

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/go-dlm/dlm"
@@ -62,14 +61,16 @@ func writeGroups(b *strings.Builder, groups []shard.Group) {
 	t := newTable(b, "GROUP", "MEMBER", "STATE", "COUNT", "SHARDS")
 	for _, g := range groups {
 		row := func(member, state string, shards []int) {
-			t.row(display.Quote(g.Name), member, state, fmt.Sprintf("%d/%d", len(shards), g.Shards), formatRanges(shards))
+			t.row(display.Quote(g.Name), member, state, fmt.Sprintf("%d/%d", len(shards), g.Shards), formatShards(g, shards))
 		}
 		for _, m := range g.Members {
-			state := "active"
-			if m.Leaving {
-				state = "leaving"
+			if m.Failing || len(m.FailingShards) == 0 {
+				row(display.Quote(m.ID), m.State(), m.Shards)
+				continue
 			}
-			row(display.Quote(m.ID), state, m.Shards)
+			working := slices.DeleteFunc(slices.Clone(m.Shards), func(n int) bool { return slices.Contains(m.FailingShards, n) })
+			row(display.Quote(m.ID), m.State(), working)
+			row(display.Quote(m.ID), "failing", m.FailingShards)
 		}
 		if len(g.Unowned) > 0 {
 			row("-", "unowned", g.Unowned)
@@ -78,33 +79,27 @@ func writeGroups(b *strings.Builder, groups []shard.Group) {
 	_ = t.flush() // a Builder does not fail
 }
 
-// formatRanges writes ascending numbers as in "0-3,7", or "-" if there are none.
-func formatRanges(numbers []int) string {
-	if len(numbers) == 0 {
+// formatShards writes ascending shards as in "0-3,7" or "eu,us", or "-" if there are none.
+func formatShards(g shard.Group, shards []int) string {
+	if len(shards) == 0 {
 		return "-"
 	}
-	var ranges []string
-	for len(numbers) > 0 {
-		n := 1
-		for n < len(numbers) && numbers[n] == numbers[0]+n {
-			n++
-		}
-		text := strconv.Itoa(numbers[0])
-		if n > 1 {
-			text += "-" + strconv.Itoa(numbers[n-1])
-		}
-		ranges, numbers = append(ranges, text), numbers[n:]
+	ranges := g.Ranges(shards)
+	for i, text := range ranges {
+		ranges[i] = display.Quote(text)
 	}
 	return strings.Join(ranges, ",")
 }
 
 // placeJSON says what a key is to a pool or a group. The fields are absent for other keys.
 type placeJSON struct {
-	Pool   string `json:"pool,omitempty"`
-	Item   string `json:"item,omitempty"`
-	Group  string `json:"group,omitempty"`
-	Shard  *int   `json:"shard,omitempty"`
-	Member string `json:"member,omitempty"`
+	Pool      string `json:"pool,omitempty"`
+	Item      string `json:"item,omitempty"`
+	Group     string `json:"group,omitempty"`
+	Shard     *int   `json:"shard,omitempty"`
+	ShardName string `json:"shard_name,omitempty"` // in place of Shard, if the shards have names
+	Member    string `json:"member,omitempty"`
+	Failing   bool   `json:"failing,omitempty"`
 }
 
 // places returns the place of each key that has one.
@@ -120,7 +115,13 @@ func (s sharedWork) places() map[string]placeJSON {
 		places[shard.MembersKey(g.Name)] = placeJSON{Group: g.Name}
 		for _, m := range g.Members {
 			for _, n := range m.Shards {
-				places[shard.Key(g.Name, n)] = placeJSON{Group: g.Name, Shard: &n, Member: m.ID}
+				place := placeJSON{Group: g.Name, Member: m.ID, Failing: slices.Contains(m.FailingShards, n)}
+				if g.Named {
+					place.ShardName = g.Names[n]
+				} else {
+					place.Shard = &n
+				}
+				places[shard.NamedKey(g.Name, g.ShardName(n))] = place
 			}
 		}
 	}

@@ -8,7 +8,6 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/go-dlm/dlm"
-	"github.com/go-dlm/dlm/internal/shard"
 )
 
 // sharingOptions are the flags of dlm run that divide work among hosts.
@@ -16,14 +15,14 @@ type sharingOptions struct {
 	takeover    time.Duration
 	retryFailed bool
 	itemLists   []string // the values of --any
-	shards      int
+	shardOptions
 }
 
 func (o *sharingOptions) define(f *pflag.FlagSet) {
 	durationVar(f, &o.takeover, "takeover", "", 0, "run on one host; the others stand by this long,\nand take over if it dies")
 	f.BoolVar(&o.retryFailed, "retry-failed", false, "with --takeover, also take over after a failure")
 	f.StringArrayVar(&o.itemLists, "any", nil, "lock any one of these comma-separated `items` of\nthe pool KEY, and set DLM_ITEM")
-	f.IntVar(&o.shards, "shards", 0, "divide this many shards among the group KEY,\nand run COMMAND for each, with DLM_SHARD")
+	o.defineShards(f)
 }
 
 // exclusion names flags that cannot be combined with another, and says why.
@@ -39,19 +38,18 @@ var exclusions = []exclusion{
 	{"takeover", []string{"wait", "no-wait"}, "--takeover sets how long to wait"},
 	{"any", []string{"shared", "slots", "resize"}, "each item has one holder"},
 	{"any", []string{"min-hold"}, "another host would run the job with another item"},
-	{"shards", []string{"takeover", "any", "shared", "slots", "resize"}, "each shard is an exclusive lock of its own"},
-	{"shards", []string{"wait", "no-wait", "conflict-exit-code"}, "a member stays until a signal ends it, with or without shards"},
-	{"shards", []string{"min-hold", "max-hold"}, "the group decides when a shard moves"},
-	{"shards", []string{"close"}, "processes that are left running would work beside the shard's next owner"},
 }
 
 // resolveSharing validates the flags that divide work. It comes before the other flags'
 // checks, whose defaults it changes.
 func (o *runOptions) resolveSharing(a *app) error {
-	for _, e := range exclusions {
+	for _, e := range slices.Concat(exclusions, shardExclusions("shards"), shardExclusions("shard-file")) {
 		if i := slices.IndexFunc(e.others, o.flags.Changed); i >= 0 && o.flags.Changed(e.flag) {
 			return usageError("--%s cannot be combined with --%s: %s", e.flag, e.others[i], e.why)
 		}
+	}
+	if err := o.resolveShards(); err != nil {
+		return err
 	}
 	for _, list := range o.itemLists {
 		for item := range strings.SplitSeq(list, ",") {
@@ -66,8 +64,6 @@ func (o *runOptions) resolveSharing(a *app) error {
 		return o.resolveTakeover(a)
 	case o.retryFailed:
 		return usageError("--retry-failed needs --takeover")
-	case o.flags.Changed("shards"):
-		return o.resolveShards()
 	}
 	return nil
 }
@@ -86,13 +82,5 @@ func (o *runOptions) resolveTakeover(a *app) error {
 	if o.ttl > o.takeover/2 {
 		return usageError("the TTL is %v, must be at most half of --takeover, %v: a standby takes over only after the TTL", o.ttl, o.takeover)
 	}
-	return nil
-}
-
-func (o *runOptions) resolveShards() error {
-	if o.shards < 1 || o.shards > shard.MaxShards {
-		return usageError("--shards is %d, must be between 1 and %d", o.shards, shard.MaxShards)
-	}
-	o.acq.NoWait = true // DLM_WAIT does not apply, and --connect-timeout limits the first request
 	return nil
 }

@@ -56,6 +56,8 @@ func (o *runOptions) command(a *app, argv []string) runner.Command {
 		Takeover:     o.takeover,
 		RetryFailed:  o.retryFailed,
 		Shards:       o.shards,
+		ShardFile:    o.shardFile,
+		MaxFailures:  o.maxFailures,
 	}
 	if a.journalURL != "" {
 		cmd.Vars = []string{envJournal + "=" + a.journalURL}

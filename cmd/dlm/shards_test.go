@@ -220,17 +220,41 @@ func TestShardIsNotRenewed(t *testing.T) {
 	})
 }
 
-// A command that exits is started again. If it keeps failing, the member leaves with its code.
+// A command that fails is started again. The member leaves with its code only at a limit that the
+// user has set, or if it has never worked.
 func TestShardCommandKeepsFailing(t *testing.T) {
-	shardHost(t, func(t *testing.T, h *virtualHost, _ logEntry) {
-		for _, code := range append([]int{0}, slices.Repeat([]int{3}, 10)...) {
-			h.running().exit(code)
-			h.sleepUntil(h.elapsed() + 5*sec)
-		}
-		if code, starts := <-h.code, len(h.commandLog())-1; code != 3 || starts != 11 || !isMessage(h.stderr.String(), "keeps failing") {
-			t.Errorf("exit code %d after %d starts:\n%s", code, starts, &h.stderr)
-		}
-	})
+	const failures = 20
+	for _, c := range []struct {
+		flags        string
+		worksFor     time.Duration
+		code, starts int
+	}{
+		{"", time.Minute, 0, failures},
+		{"--max-failures 4", time.Minute, 3, 4},
+		{"", 0, 3, 10},
+		{"--max-failures -1", 0, 0, failures},
+	} {
+		inVirtualTime(t, func(t *testing.T, h *virtualHost) {
+			h.run("--shards 1 " + c.flags)
+			h.sleepUntil(c.worksFor)
+			for start := range c.starts {
+				for len(h.commandLog()) == start {
+					h.sleepUntil(h.elapsed() + 50*ms)
+				}
+				if last := h.commandLog()[start]; last.what != "start" {
+					t.Fatalf("%+v: %v after %d starts", c, last, start)
+				}
+				h.running().exit(3)
+			}
+			h.sleepUntil(h.elapsed())
+			if c.code == 0 {
+				h.signal(syscall.SIGTERM)
+			}
+			if code := <-h.code; code != c.code || isMessage(h.stderr.String(), "keeps failing") != (code != 0) {
+				t.Errorf("%+v: exit code %d:\n%s", c, code, &h.stderr)
+			}
+		})
+	}
 }
 
 func TestLsShowsPoolsAndGroups(t *testing.T) {

@@ -3,7 +3,6 @@ package dashboard
 import (
 	"net/http"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/go-dlm/dlm/driver"
@@ -56,11 +55,15 @@ type memberPart struct {
 	ID      string     `json:"id"`
 	Leaving bool       `json:"leaving"`
 	Shards  shardsView `json:"shards"`
+	Waiting bool       `json:"waiting,omitempty"`
+	Failing bool       `json:"failing,omitempty"`
+	// FailingShards are those of Shards that are known to fail.
+	FailingShards shardsView `json:"failingShards,omitzero"`
 }
 
 type shardsView struct {
 	Count  int    `json:"count"`
-	Ranges string `json:"ranges"` // such as "0-3, 7"
+	Ranges string `json:"ranges"` // such as "0-3, 7", or names
 }
 
 // listing is the sampled keys under disjoint prefixes.
@@ -107,8 +110,7 @@ func (l *listing) view() sharingView {
 // because describing a group costs time for each of its shards, even if none is held.
 func firstGroups(keys []driver.KeyInfo, n int) []shard.Group {
 	return shard.Groups(slices.DeleteFunc(slices.Clone(keys), func(info driver.KeyInfo) bool {
-		name, ok := shard.GroupOf(info)
-		if !ok || info.Key != shard.MembersKey(name) {
+		if !shard.HasMembers(info) {
 			return false
 		}
 		n--
@@ -126,27 +128,18 @@ func (l *listing) poolView(p sharing.Pool) poolView {
 func (l *listing) groupView(g shard.Group) groupView {
 	v := groupView{Name: g.Name, Shards: g.Shards, MemberCount: len(g.Members)}
 	v.Members = firstViews(g.Members, maxParts, func(m shard.Member) memberPart {
-		return memberPart{m.ID, m.Leaving, newShardsView(m.Shards)}
+		return memberPart{
+			ID: m.ID, Leaving: m.Leaving, Waiting: m.Waiting, Failing: m.Failing,
+			Shards: newShardsView(g, m.Shards), FailingShards: newShardsView(g, m.FailingShards),
+		}
 	})
 	if prefix := g.Name + "/"; l.hasAll(prefix, prefix) {
-		v.Unowned = new(newShardsView(g.Unowned))
+		v.Unowned = new(newShardsView(g, g.Unowned))
 	}
 	return v
 }
 
 // newShardsView describes ascending shards.
-func newShardsView(shards []int) shardsView {
-	var ranges []string
-	for rest := shards; len(rest) > 0; {
-		n := 1
-		for n < len(rest) && rest[n] == rest[0]+n {
-			n++
-		}
-		text := strconv.Itoa(rest[0])
-		if n > 1 {
-			text += "-" + strconv.Itoa(rest[n-1])
-		}
-		ranges, rest = append(ranges, text), rest[n:]
-	}
-	return shardsView{len(shards), strings.Join(ranges, ", ")}
+func newShardsView(g shard.Group, shards []int) shardsView {
+	return shardsView{len(shards), strings.Join(g.Ranges(shards), ", ")}
 }

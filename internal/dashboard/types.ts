@@ -74,7 +74,7 @@ export interface ShardsView {
 export interface GroupView {
   name: string;
   shards: number;
-  members: { id: string; leaving: boolean; shards: ShardsView }[];
+  members: { id: string; leaving: boolean; waiting?: boolean; failing?: boolean; shards: ShardsView; failingShards?: ShardsView }[];
   memberCount: number;
   unowned: ShardsView | null;
 }

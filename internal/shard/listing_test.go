@@ -3,6 +3,7 @@ package shard_test
 import (
 	"reflect"
 	"testing"
+	"time"
 
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/shard"
@@ -22,6 +23,10 @@ func TestStoredFormat(t *testing.T) {
 	name := shard.Name("web~AAAAAAAA")
 	got := []string{shard.MembersKey("g"), shard.Key("g", 17), name.MemberLabel(64), name.LeavingLabel()}
 	want := []string{"g/members", "g/shards/17", "web~AAAAAAAA,shards=64", "web~AAAAAAAA,leaving"}
+	got = append(got, shard.NamedKey("g", "a/b"), name.MemberLabel(shard.Named), name.WaitingLabel(), name.FailingLabel())
+	want = append(want, "g/shards/a/b", "web~AAAAAAAA,shards=+16381", "web~AAAAAAAA,waiting", "web~AAAAAAAA,failing")
+	got = append(got, name.OfferLabel("17"), name.DelayLabel(time.Minute))
+	want = append(want, "web~AAAAAAAA,offer=IURVIDYVATGR", "web~AAAAAAAA,delay=60000")
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
@@ -67,9 +72,8 @@ func TestGroups(t *testing.T) {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 	for _, info := range list {
-		name, ok := shard.GroupOf(info)
-		if foreign := info.Key == "club/members" || info.Key == "g/shards/11"; ok == foreign || ok && name != "g" {
-			t.Errorf("GroupOf(%s) is %q, %v", info.Key, name, ok)
+		if got := shard.HasMembers(info); got != (info.Key == "g/members") {
+			t.Errorf("HasMembers(%s) is %v", info.Key, got)
 		}
 	}
 }

@@ -8,29 +8,6 @@ import (
 	"github.com/go-dlm/dlm/driver"
 )
 
-// Quotas says how many shards each staying member should own. Anybody else has no entry.
-type Quotas map[Name]int
-
-// Divide returns the quotas of members, which are listed oldest first. They differ by at
-// most one, and the oldest members have the larger ones. A join therefore raises no
-// other member's quota, and a leave lowers none, so no shard moves needlessly.
-func Divide(shards int, members []Name) Quotas {
-	quotas := make(Quotas, len(members))
-	for i, name := range members {
-		quotas[name] = shards / len(members)
-		if i < shards%len(members) {
-			quotas[name]++
-		}
-	}
-	return quotas
-}
-
-// Has reports whether name is a staying member. Its quota can still be zero.
-func (q Quotas) Has(name Name) bool {
-	_, ok := q[name]
-	return ok
-}
-
 // State is what a read of one shard's key has found.
 type State struct {
 	Shard     int
@@ -67,6 +44,17 @@ type View struct {
 	Complete bool
 	// Patient makes Self take no shard from a staying member.
 	Patient bool
+	// Cautious makes Self take no free shard; see [Roster.MayBeRestarting].
+	Cautious bool
+	// Tolerant makes Self take a shard from a staying member only if that one has at least two
+	// more. After a change of the list, the larger shares need not be where the quotas put them.
+	Tolerant bool
+	// Withheld is how much of its quota Self leaves unfilled for now.
+	Withheld int
+	// Failed has the shards that Self has passed on because they failed, and Avoided those
+	// among them that it must not ask for yet. Self keeps their places open and later asks for
+	// the same shards, so that a failure moves no other shard.
+	Failed, Avoided map[int]bool
 }
 
 // Room returns how many more shards Self should hold. It is negative above the quota.
@@ -95,8 +83,11 @@ func Plan(v *View) Steps {
 	spare := v.spare()
 	withdraw, undecided := v.reviewWaiting(spare, room)
 	room -= len(v.Waiting) - len(withdraw)
-	take := v.available(spare)
+	room = max(room-v.Withheld, 0)
+	take, surplus := v.available(spare)
 	take = take[:min(room, len(take))]
+	share := len(v.Held) + len(v.Waiting) - len(withdraw) + len(take)
+	take = append(take, v.chooseSurplus(surplus, share, room-len(take)-len(v.Avoided))...)
 	return Steps{Take: take, Withdraw: withdraw, Done: len(take) == room && !undecided}
 }
 
@@ -127,11 +118,15 @@ func (v *View) requested(limit int) []int {
 }
 
 // spare returns the seen shards that no holder will keep. A holder keeps shards up to
-// its quota: first those that nobody has asked for, and among equals the lowest.
+// its quota: last those that somebody has asked for, before them those that have failed on
+// Self, and among equals the lowest.
 // Reading more shards can only add to the result.
 func (v *View) spare() map[int]bool {
 	rank := func(s State) int {
 		if s.Successor != "" || v.Waiting[s.Shard] {
+			return 2*MaxShards + s.Shard
+		}
+		if v.Failed[s.Shard] {
 			return MaxShards + s.Shard
 		}
 		return s.Shard
@@ -173,19 +168,61 @@ func (v *View) reviewWaiting(spare map[int]bool, room int) (withdraw []int, unde
 	return withdraw, undecided
 }
 
-// available returns the spare shards that nobody has asked for, in the order in which they
-// were seen. Those without a staying holder come first, because nobody may be working on them.
-func (v *View) available(spare map[int]bool) []State {
-	var orphans, surplus []State
+// available returns the spare shards that Self may ask for, in the order in which they were
+// seen. Orphans have no staying holder.
+func (v *View) available(spare map[int]bool) (orphans, surplus []State) {
 	for _, s := range v.Seen {
 		own := s.Holder == v.Self || v.Held[s.Shard] || v.Waiting[s.Shard]
 		switch {
 		case own || !spare[s.Shard] || s.Successor != "":
+		case s.Free && v.Cautious:
+		case !s.Free && v.Avoided[s.Shard]:
 		case !v.Quotas.Has(s.Holder):
 			orphans = append(orphans, s)
 		case !v.Patient:
 			surplus = append(surplus, s)
 		}
 	}
-	return append(orphans, surplus...)
+	return orphans, surplus
+}
+
+// chooseSurplus returns up to limit of the shards that staying members have above their
+// quotas. share is the number of shards that Self has without them.
+func (v *View) chooseSurplus(surplus []State, share, limit int) []State {
+	shares := make(map[Name]int)
+	for _, s := range v.Seen {
+		if s.Successor == "" && !v.Waiting[s.Shard] {
+			shares[s.Holder]++
+		}
+	}
+	var failed, others, chosen []State
+	for _, s := range surplus {
+		if v.Failed[s.Shard] {
+			failed = append(failed, s)
+		} else if v.Complete || len(v.Failed) == 0 && !v.Tolerant { // otherwise a failed or a new shard may still turn up
+			others = append(others, s)
+		}
+	}
+	if v.Tolerant {
+		others = largestFirst(others, shares)
+	}
+	for _, s := range append(failed, others...) {
+		uneven := shares[s.Holder] >= share+len(chosen)+2
+		if len(chosen) < limit && (uneven || !v.Tolerant) {
+			chosen = append(chosen, s)
+			shares[s.Holder]--
+		}
+	}
+	return chosen
+}
+
+// largestFirst sorts shards so that each is taken from the member that has the most by then.
+func largestFirst(states []State, shares map[Name]int) []State {
+	remaining := maps.Clone(shares)
+	size := make(map[int]int, len(states))
+	for _, s := range states {
+		size[s.Shard] = remaining[s.Holder]
+		remaining[s.Holder]--
+	}
+	return slices.SortedFunc(slices.Values(states), func(a, b State) int { return cmp.Compare(size[b.Shard], size[a.Shard]) })
 }

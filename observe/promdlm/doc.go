@@ -22,6 +22,7 @@
 //	dlm_lock_timeouts_total                counter    backend, class            acquisitions whose context ended while waiting
 //	dlm_lock_errors_total                  counter    backend, operation, kind  other failed acquisitions, renewals and releases
 //	dlm_lock_forced_releases_total         counter    backend, class            locks removed by ForceRelease
+//	dlm_shard_failures_total               counter    backend, class            failed calls of a shard group's function
 //	dlm_lock_store_errors_total            counter    backend, operation, kind  failed calls to the store, including each retry
 //	dlm_locks_held                         gauge      backend, mode, class      locks held now; including each re-entry
 //	dlm_locks_waiting                      gauge      backend, mode, class      calls waiting in a queue now

@@ -48,7 +48,7 @@ type Collector struct {
 
 	acquisition, wait, hold, margin                           *prometheus.HistogramVec
 	acquired, released, lost, extensions, conflicts, timeouts *prometheus.CounterVec
-	errors, storeErrors, forced                               *prometheus.CounterVec
+	errors, storeErrors, forced, shardFailures                *prometheus.CounterVec
 	held, waiting                                             *gauge
 
 	all []prometheus.Collector
@@ -130,6 +130,7 @@ func New(opts *Options) (*Collector, error) {
 	c.conflicts = counter("lock_conflicts_total", "Acquisitions refused because the key was held.", byKey())
 	c.timeouts = counter("lock_timeouts_total", "Acquisitions given up because their context ended while waiting.", byKey())
 	c.forced = counter("lock_forced_releases_total", "Locks removed by an operator.", byKey())
+	c.shardFailures = counter("shard_failures_total", "Failed calls of a shard group's function.", byKey())
 	c.errors = counter("lock_errors_total",
 		"Acquisitions, renewals and releases that failed.", []string{"backend", "operation", "kind"})
 	c.storeErrors = counter("lock_store_errors_total",
@@ -237,6 +238,8 @@ func (c *Collector) Observe(e dlm.Event) {
 		c.storeErrors.WithLabelValues(backend, operation(e.Op), kind(e.Err)).Inc()
 	case dlm.EventForced:
 		c.forced.WithLabelValues(byKey()...).Inc()
+	case dlm.EventShardFailed:
+		c.shardFailures.WithLabelValues(byKey()...).Inc()
 	}
 }
 

@@ -244,6 +244,7 @@ func TestEveryEventCountsOnce(t *testing.T) {
 		{"extended", dlm.Event{Kind: dlm.EventExtended}, "dlm_lock_extensions_total"},
 		{"not extended", dlm.Event{Kind: dlm.EventExtendFailed, Err: io.EOF}, "dlm_lock_errors_total"},
 		{"store error", dlm.Event{Kind: dlm.EventStoreError, Op: "list", Err: io.EOF}, "dlm_lock_store_errors_total"},
+		{"shard", dlm.Event{Kind: dlm.EventShardFailed}, "dlm_shard_failures_total"},
 		{"forced", dlm.Event{Kind: dlm.EventForced}, "dlm_lock_forced_releases_total"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

@@ -58,6 +58,8 @@ func describe(e dlm.Event) (slog.Level, string) {
 		return slog.LevelWarn, "lock store call failed"
 	case dlm.EventForced:
 		return slog.LevelWarn, "lock released by force"
+	case dlm.EventShardFailed:
+		return slog.LevelWarn, "shard failed"
 	}
 	return slog.LevelDebug, "lock event"
 }

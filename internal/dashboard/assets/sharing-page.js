@@ -29,17 +29,24 @@ function pool(view, index) {
   ];
 }
 
+/** @param {GroupView["members"][number]} member */
+function memberState({ leaving, failing, waiting }) {
+  if (leaving) return badge("leaving", "warning");
+  if (failing) return badge("failing", "warning");
+  return waiting ? badge("waiting") : badge("active", "ok");
+}
+
 /** @param {GroupView} view @param {number} index */
 function group(view, index) {
-  const rows = view.members.map(({ id, leaving, shards }) => [
-    name(id), leaving ? badge("leaving", "warning") : badge("active", "ok"), count(shards.count), shards.ranges || none,
-  ]);
+  const rows = view.members.map((m) => [name(m.id), memberState(m), count(m.shards.count), m.shards.ranges ? name(m.shards.ranges) : none]);
+  const failing = view.members.flatMap((m) => m.failingShards?.ranges ?? []);
   const { unowned } = view;
   return [
     heading(["Shard group ", name(view.name)], muted(`${plural(view.shards, "shard")}, ${plural(view.memberCount, "member")}`)),
     unowned
       ? unowned.count > 0 && banner(`${plural(unowned.count, "shard")} without an owner: ${unowned.ranges}`, "warning")
       : partial("This group's members may hold more shards.", `${view.name}/`),
+    failing.length > 0 && banner(["Shards that keep failing: ", name(failing.join(", "))], "warning"),
     table(`group-${index}`, ["Member", "State", "Count", "Shards"], rows, "The group has no members."),
     cut(rows.length, view.memberCount, "member"),
   ];

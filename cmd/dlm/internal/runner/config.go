@@ -78,6 +78,10 @@ type Command struct {
 
 	// Shards is the number of shards in the group. The command runs for each that this process owns.
 	Shards int
+	// ShardFile is the path of a file with the shards' names. It takes the place of Shards.
+	ShardFile string
+	// MaxFailures is that of [dlm.ShardConfig].
+	MaxFailures int
 }
 
 // Journal says how holds are recorded.

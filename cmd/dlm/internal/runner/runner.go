@@ -18,7 +18,7 @@ import "context"
 // releases the lock and then kills this process with SIGINT.
 func Run(ctx context.Context, env Env, lock Lock, cmd Command) error {
 	req := newRequest(&env, &lock)
-	if cmd.Shards > 0 {
+	if cmd.Shards > 0 || cmd.ShardFile != "" {
 		return newMember(req, &cmd).run(ctx)
 	}
 	return newJob(req, &cmd).run(ctx)

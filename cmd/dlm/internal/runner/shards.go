@@ -19,13 +19,14 @@ import (
 	"github.com/go-dlm/dlm/internal/shard"
 )
 
-// member is one dlm run --shards: a member of a shard group, with a job for each shard
-// that it owns.
+// member is one dlm run --shards or --shard-file: a member of a shard group, with a job for
+// each shard that it owns.
 type member struct {
 	*request
-	cmd   *Command
-	group *dlm.ShardGroup
-	leave context.CancelFunc
+	cmd      *Command
+	file     *shardFile                  // nil if the shards have numbers
+	takePart func(context.Context) error // runs the group
+	leave    context.CancelFunc
 
 	mu       sync.Mutex
 	jobs     map[string]*job // those that run, by key
@@ -47,6 +48,14 @@ func (m *member) run(ctx context.Context) error {
 	if _, err := supervise.LookPath(m.cmd.Args[0]); err != nil {
 		return cannotExecute(m.cmd.Args[0], err) // before other members give up shards to this one
 	}
+	shards := m.cmd.Shards
+	if m.cmd.ShardFile != "" {
+		file, err := m.awaitShardFile()
+		if err != nil {
+			return err
+		}
+		m.file, shards = file, len(file.names)
+	}
 	if err := m.acquire(ctx); err != nil {
 		return beforeStart(err)
 	}
@@ -56,9 +65,12 @@ func (m *member) run(ctx context.Context) error {
 	m.mu.Lock()
 	m.leave, m.joined = leave, true
 	m.mu.Unlock()
-	m.out.Notice("joining %s, which has %d shards", m.name, m.cmd.Shards)
+	m.out.Notice("joining %s, which has %d shards", m.name, shards)
+	if m.file != nil {
+		go m.file.follow(staying, m.out)
+	}
 	result := make(chan error, 1)
-	go func() { result <- m.group.Run(staying, m.work) }()
+	go func() { result <- m.takePart(staying) }()
 	for {
 		select {
 		case err := <-result:
@@ -75,15 +87,50 @@ func (m *member) run(ctx context.Context) error {
 	}
 }
 
+// awaitShardFile reads the file for the first time. A signal ends the wait for a pipe or a terminal.
+func (m *member) awaitShardFile() (*shardFile, error) {
+	file := &shardFile{path: m.cmd.ShardFile}
+	result := make(chan error, 1)
+	go func() { result <- file.load() }()
+	for {
+		select {
+		case err := <-result:
+			if err != nil {
+				return nil, failure.Errorf(failure.Usage, "--shard-file: %s", display.PlainError(err))
+			}
+			return file, nil
+		case sig := <-m.signals:
+			if interrupt.Is(sig) {
+				return nil, interruptedWhile(sig, "reading --shard-file")
+			}
+		}
+	}
+}
+
 // prepare creates the group and checks that the store responds. It takes no lock: Run does,
 // and would retry an unusable store without limit.
-func (m *member) prepare(ctx context.Context) (_ *dlm.Lock, err error) {
-	// A move waits until no process of the command is left. The job itself limits that time.
-	m.group, err = dlm.NewShardGroup(m.manager, m.key, m.cmd.Shards, &dlm.ShardConfig{TTL: m.want.TTL, DrainTimeout: dlm.MaxTTL})
-	if err == nil {
-		_, err = m.manager.GetLock(ctx, shard.MembersKey(m.key))
+func (m *member) prepare(ctx context.Context) (*dlm.Lock, error) {
+	if err := m.newGroup(); err != nil {
+		return nil, err
 	}
+	_, err := m.manager.GetLock(ctx, shard.MembersKey(m.key))
 	return nil, err
+}
+
+// newGroup sets takePart.
+func (m *member) newGroup() error {
+	// A move waits until no process of the command is left. The job itself limits that time.
+	cfg := &dlm.ShardConfig{TTL: m.want.TTL, DrainTimeout: dlm.MaxTTL, MaxFailures: m.cmd.MaxFailures}
+	if m.file != nil {
+		group, err := dlm.NewNamedShardGroup(m.manager, m.key, m.file.names, cfg)
+		m.file.group = group
+		m.takePart = func(ctx context.Context) error { return group.Run(ctx, m.work) }
+		return err
+	}
+	group, err := dlm.NewShardGroup(m.manager, m.key, m.cmd.Shards, cfg)
+	work := func(ctx context.Context, number int) error { return m.work(ctx, strconv.Itoa(number)) }
+	m.takePart = func(ctx context.Context) error { return group.Run(ctx, work) }
+	return err
 }
 
 // explain turns the group's result into the member's.
@@ -102,8 +149,8 @@ func (m *member) explain(ctx context.Context, err error) error {
 }
 
 // work runs the command for a shard once. The group calls it again while it owns the shard.
-func (m *member) work(ctx context.Context, number int) error {
-	j := m.newJob(ctx, number)
+func (m *member) work(ctx context.Context, name string) error {
+	j := m.newJob(ctx, name)
 	if !m.register(j) {
 		<-ctx.Done() // the member is leaving
 		return nil
@@ -113,7 +160,7 @@ func (m *member) work(ctx context.Context, number int) error {
 	if err != nil {
 		return m.notStarted(ctx, j, err)
 	}
-	m.out.Notice("started the command for shard %d (token %d)", number, j.lock.Token)
+	m.out.Notice("started the command for %s (token %d)", j.name, j.lock.Token)
 	j.loop(context.WithoutCancel(ctx))
 	if j.supervisorDied {
 		// To find what that supervisor left, dlm has killed all its descendants.
@@ -123,14 +170,14 @@ func (m *member) work(ctx context.Context, number int) error {
 		return nil // the command has not failed by itself
 	}
 	if code := j.exitCode(); code != 0 {
-		m.out.Say("the command for shard %d exited with %d", number, code)
+		m.out.Say("the command for %s exited with %d", j.name, code)
 		return &failure.Error{Kind: failure.CommandFailed, Status: code}
 	}
 	return nil
 }
 
 // newJob returns the job for the shard whose lock is in ctx.
-func (m *member) newJob(ctx context.Context, number int) *job {
+func (m *member) newJob(ctx context.Context, name string) *job {
 	lock := dlm.LockFromContext(ctx)
 	req := &request{
 		env:       m.env,
@@ -138,7 +185,7 @@ func (m *member) newJob(ctx context.Context, number int) *job {
 		sys:       m.sys,
 		out:       m.out,
 		key:       lock.Key,
-		name:      "shard " + strconv.Itoa(number),
+		name:      "shard " + display.Quote(name),
 		enclosing: m.enclosing,
 		signals:   make(chan os.Signal, 8),
 		trace:     m.trace,
@@ -146,7 +193,7 @@ func (m *member) newJob(ctx context.Context, number int) *job {
 		lock:      lock,
 	}
 	j := newJob(req, m.cmd)
-	j.vars, j.shardCtx = []string{"DLM_SHARD=" + strconv.Itoa(number)}, ctx
+	j.vars, j.shardCtx = []string{"DLM_SHARD=" + name}, ctx
 	return j
 }
 
@@ -209,13 +256,17 @@ func (m *member) Observe(e dlm.Event) {
 	m.mu.Lock()
 	j := m.jobs[e.Key]
 	// The group retries without limit, so a lasting failure is reported once a minute.
-	report := e.Kind == dlm.EventStoreError && m.joined && time.Since(m.reported) >= time.Minute
+	refusedName := e.Kind == dlm.EventShardFailed && errors.Is(e.Err, dlm.ErrInvalid)
+	report := (e.Kind == dlm.EventStoreError || refusedName) && m.joined && time.Since(m.reported) >= time.Minute
 	if report {
 		m.reported = time.Now()
 	}
 	m.mu.Unlock()
 	if report {
 		m.out.Say("warning: a request to %v failed: %s; retrying", m.env.Store, display.PlainError(e.Err))
+	}
+	if e.Kind == dlm.EventAcquired && shard.IsWaiting(e.Value) {
+		m.out.Notice("members of %s keep restarting, so this one gets its share after it has stayed up for a while", m.name)
 	}
 	if j != nil {
 		j.Observe(e)
