@@ -95,6 +95,26 @@ func TestShardsProgressBesideASickMember(t *testing.T) {
 	}
 }
 
+// A sickness that takes minutes to show costs those minutes once.
+func TestShardsProgressBesideASlowSickness(t *testing.T) {
+	for name, sick := range map[string]sickness{
+		"fails after 30s":     failing(behaviour{fails: everyShard, failAfter: 30 * time.Second}),
+		"is killed every 60s": killedEvery(time.Minute),
+	} {
+		t.Run(name, func(t *testing.T) {
+			withSickFleet(t, 6, func(t *testing.T, f *sickFleet) {
+				f.startAll(2, behaviour{})
+				defer sick(f)()
+				share := f.measure(30*time.Minute, f.shards)
+				t.Logf("healthy members ran %.1f %% of the time", 100*share)
+				if share < 0.95 {
+					t.Error("want at least 95 %")
+				}
+			})
+		})
+	}
+}
+
 // An outage of the application ends no member and moves no shard.
 func TestShardsOutlastAnOutage(t *testing.T) {
 	for _, shards := range []int{3, 6, 40} {

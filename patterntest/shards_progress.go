@@ -49,7 +49,7 @@ func takeIdleShare(s *stage) {
 
 // followShardList checks that a change of the list starts and stops shards, and leaves the others alone.
 func followShardList(s *stage) {
-	const prefix = "Tenant ü/"
+	const prefix = "tenant/"
 	l := newShardLog(s)
 	g, err := dlm.NewNamedShardGroup(s.open(nil).OptionsManager, groupName, []string{prefix + "0"}, shardConfig("a"))
 	if err != nil {

@@ -12,13 +12,14 @@ const (
 	// less is enough if a failure takes longer than a poll.
 	failingStreak = 3
 	// maxProofTTLs is the longest time that a call must run to count as working.
-	maxProofTTLs = 10
+	maxProofTTLs = 5
 	// A member avoids a shard that it has passed on for a time that doubles between these.
 	minAvoidPolls = 10
 	maxAvoidPolls = 300
 	// That time is at least avoidFactor times as long as a failure takes, so that the member's
-	// next attempt costs the shard a small part of its time.
-	avoidFactor = 30
+	// next attempt costs the shard a small part of its time, but at most maxSlowAvoidPolls.
+	avoidFactor       = 30
+	maxSlowAvoidPolls = 900
 )
 
 // Health records the calls of one member's function, and says which shards work there. It is
@@ -125,9 +126,9 @@ func (h *Health) Ended(now time.Time, shard string, outcome Outcome) {
 func (h *Health) Passed(now time.Time, shard string) {
 	c := h.of(shard)
 	c.passes++
-	limit := maxAvoidPolls * h.poll
-	first := min(max(minAvoidPolls*h.poll, avoidFactor*c.lastFailure), limit)
-	c.avoidUntil = now.Add(lease.Exponential(first, limit, c.passes))
+	backoff := lease.Exponential(minAvoidPolls*h.poll, maxAvoidPolls*h.poll, c.passes)
+	slow := min(avoidFactor*c.lastFailure, maxSlowAvoidPolls*h.poll)
+	c.avoidUntil = now.Add(max(backoff, slow))
 }
 
 // Overran records that a call may still be running although its shard has been given up.
