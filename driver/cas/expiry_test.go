@@ -140,3 +140,40 @@ func TestClientsWithDifferentDeadlines(t *testing.T) {
 		})
 	})
 }
+
+// The standby of a takeover only reads its key, and the job's next run is a new process.
+func TestTicksEndAlthoughTheStoreClockIsIgnored(t *testing.T) {
+	t.Parallel()
+	const ttl = time.Minute
+	for _, c := range []struct {
+		name, owner   string
+		watched, ends bool
+	}{
+		{"dead runner and standby", "a+run:3600s/X", true, true},
+		{"runner and new process", "a+run:3600s/X", false, false},
+		{"mark and new process", "a+run:60s/X", false, true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s, opts := newServer(), cas.Options{IgnoreStoreClock: true}
+				holder := open(t, &conn{server: s}, opts)
+				acquire(t, holder, "k", c.owner, ttl)
+				if err := holder.Close(); err != nil {
+					t.Fatal(err)
+				}
+				reader := open(t, &conn{server: s}, opts)
+				for i, wait := range []time.Duration{0, ttl - 1, 1} {
+					time.Sleep(wait)
+					if !c.watched {
+						_ = reader.Close()
+						reader = open(t, &conn{server: s}, opts)
+					}
+					info, err := reader.Inspect(t.Context(), "k")
+					if ended := len(info.Holders) == 0; err != nil || ended != (i == 2 && c.ends) {
+						t.Fatalf("read %d: %+v, %v", i, info, err)
+					}
+				}
+			})
+		})
+	}
+}

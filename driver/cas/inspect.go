@@ -22,7 +22,22 @@ func (b *Backend) Inspect(ctx context.Context, key string) (driver.KeyInfo, erro
 	if err != nil {
 		return driver.KeyInfo{}, err
 	}
+	if v.clockless && len(v.Grants) > 0 {
+		b.remember(key, v)
+	}
 	return b.newStep(key, v, reservation{}).describe(), nil
+}
+
+// remember keeps a view for later reads. Without the store's clock, each read would
+// otherwise count the leases from their start, and never see one expire.
+func (b *Backend) remember(name string, v *view) {
+	b.mu.Lock()
+	k := b.ensureKey(name)
+	b.mu.Unlock()
+	k.install(v)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	k.notify() // the view may be the first to show a hand-over
 }
 
 // List implements [driver.Inspector]. A record of an unknown format appears as a holder.

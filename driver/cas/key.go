@@ -106,12 +106,7 @@ func (b *Backend) submit(ctx context.Context, name string, calls []*call) (*key,
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	k := b.keys[name]
-	if k == nil {
-		k = &key{b: b, name: name, hurry: make(chan struct{}, 1), overdue: make(chan struct{}, 1)}
-		b.keys[name] = k
-		b.cleaning = b.cleaning || b.tasks.Go(b.clean)
-	}
+	k := b.ensureKey(name)
 	if !k.writing && b.now()-k.used > lingerTime {
 		k.spare = reservation{} // it was kept for a retry; others may have granted higher tokens since
 	}
@@ -129,6 +124,17 @@ func (b *Backend) submit(ctx context.Context, name string, calls []*call) (*key,
 	}
 	k.writing = k.writing || b.tasks.Go(k.serve)
 	return k, nil
+}
+
+// ensureKey returns the key with this name, and adds it if it is new. The mutex is held.
+func (b *Backend) ensureKey(name string) *key {
+	k := b.keys[name]
+	if k == nil {
+		k = &key{b: b, name: name, hurry: make(chan struct{}, 1), overdue: make(chan struct{}, 1)}
+		b.keys[name] = k
+		b.cleaning = b.cleaning || b.tasks.Go(b.clean)
+	}
+	return k
 }
 
 // repeatsRenewal reports whether a renewal of the same lock is still waiting. The mutex is held.

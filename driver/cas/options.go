@@ -31,6 +31,7 @@ type Options struct {
 	// IgnoreStoreClock times leases only by the monotonic clocks of the clients. No step of
 	// the store's clock can then end a lease early. But a process sees a lease expire only
 	// after it has known it for a whole TTL, so one that tries once never does.
+	// The mark of a finished dlm.Takeover run still ends by the store's clock.
 	IgnoreStoreClock bool
 	// TokenOffset is added to the store's fencing tokens, so that they continue above those
 	// of an earlier store. From 0 to 9e15; see [driver.Properties.TokenOffset].

@@ -4,6 +4,9 @@ import (
 	"context"
 	"slices"
 	"time"
+
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/sharing"
 )
 
 // view is one version of a record, with its timers on this backend's clock. It does not
@@ -15,6 +18,8 @@ type view struct {
 	asked, seen time.Duration
 	// unfamiliar is set if this backend knows no earlier version of the record.
 	unfamiliar bool
+	// clockless is set if the store's clock does not tell the age of the leases.
+	clockless bool
 }
 
 // read returns the latest view of a key. previous is an earlier one, or nil.
@@ -35,6 +40,7 @@ func (b *Backend) read(ctx context.Context, key string, previous *view) (*view, 
 // that the timer's first writer set.
 func (b *Backend) newView(rec Record, asked time.Duration, previous *view) (_ *view, err error) {
 	v := &view{version: rec.Version, server: rec.Server, asked: asked, seen: b.now()}
+	v.clockless = b.opts.IgnoreStoreClock || rec.Now.IsZero() || rec.Written.IsZero()
 	if rec.Version == "" {
 		return v, nil
 	}
@@ -57,7 +63,7 @@ func (b *Backend) newView(rec Record, asked time.Duration, previous *view) (_ *v
 		t.deadline = v.seen + t.Left
 		if deadline, ok := known[t.Serial]; ok {
 			t.deadline = min(t.deadline, deadline)
-		} else if t.Due != 0 && !rec.Now.IsZero() && !b.opts.IgnoreStoreClock {
+		} else if t.Due != 0 && !rec.Now.IsZero() && (!b.opts.IgnoreStoreClock || v.marksTick(t)) {
 			byStore := v.seen + time.Unix(0, t.Due).Sub(rec.Now) + b.opts.ClockSkew
 			if previous != nil { // the timer started since then, whatever the store's clock says
 				byStore = max(byStore, previous.asked+t.Left)
@@ -75,6 +81,17 @@ func (b *Backend) newView(rec Record, asked time.Duration, previous *view) (_ *v
 	}
 	b.judgeBlock(v, rec, previous)
 	return v, nil
+}
+
+// marksTick reports whether a timer is that of a finished takeover run. Nobody works under
+// such a grant, so the store's clock may always end it. Otherwise each new process would
+// find the last run's mark, and skip the job.
+func (v *view) marksTick(t *timer) bool {
+	if len(v.Grants) != 1 || v.Grants[0].Serial != t.Serial {
+		return false
+	}
+	e := v.Grants[0]
+	return sharing.TickState(driver.HolderInfo{Owner: e.Owner, TTL: e.TTL, Remaining: e.Left}) == sharing.Finished
 }
 
 // stamp sets the ends of the timers by the store's clock, given its time of the write.
