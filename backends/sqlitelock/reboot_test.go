@@ -220,3 +220,35 @@ func TestPowerFailure(t *testing.T) {
 		t.Fatalf("token %d after the failure, %d before", next.Token, last.Token)
 	}
 }
+
+// The mark of a finished takeover run counts from the boot, so that it does not keep out
+// the next day's run.
+func TestRebootWithFinishedTick(t *testing.T) {
+	path := file(t)
+	old := openAt(t, path, newFakeClock("first boot"))
+	after := newFakeClock("second boot")
+	after.advance(23 * time.Hour) // to an uptime of a day
+	cases := []struct {
+		owner     string
+		ttl, left time.Duration
+	}{
+		{"expired+run:3600s/X", time.Hour, 0},
+		{"recent+run:90000s/X", 25 * time.Hour, time.Hour},
+		{"running+run:3600s/X", time.Minute, time.Minute},
+	}
+	for _, c := range cases {
+		req := ask(c.owner, c.owner)
+		req.TTL = c.ttl
+		acquire(t, old, req)
+	}
+	b := openAt(t, path, after)
+	for _, c := range cases {
+		var left time.Duration
+		for _, h := range inspect(t, b, c.owner).Holders {
+			left = h.Remaining
+		}
+		if left != c.left {
+			t.Errorf("%s has %v left, want %v", c.owner, left, c.left)
+		}
+	}
+}

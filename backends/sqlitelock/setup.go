@@ -4,6 +4,9 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/sharing"
 )
 
 // setup creates or migrates the tables, and adopts a file from an earlier boot.
@@ -93,4 +96,21 @@ func (b *Backend) adoptAfterReboot(q *statements) {
 	q.fail(err)
 	q.exec("UPDATE holds SET expires = ?1 + (expires - renewed), renewed = ?1, since = ?1", now)
 	q.exec("DELETE FROM tickets")
+	backdateMarks(q)
+}
+
+// backdateMarks counts the marks of finished takeover runs from the boot, which they
+// precede. The first process after a reboot is often the job's next run, and a mark that
+// restarted then would make it skip the job.
+func backdateMarks(q *statements) {
+	var marks []int64
+	var h driver.HolderInfo
+	for range q.rows("SELECT token, owner, ttl, expires - renewed FROM holds", nil, &h.Token, &h.Owner, &h.TTL, &h.Remaining) {
+		if sharing.TickState(h) == sharing.Finished {
+			marks = append(marks, h.Token)
+		}
+	}
+	for _, token := range marks {
+		q.exec("UPDATE holds SET expires = expires - renewed, renewed = 0, since = 0 WHERE token = ?", token)
+	}
 }
