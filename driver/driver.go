@@ -20,6 +20,7 @@
 //   - [Downgrader] turns an exclusive grant into a shared one.
 //   - [Resizer] changes the limit of a key that is in use.
 //   - [MultiAcquirer] grants several keys in one step.
+//   - [Detacher] lets a grant outlive its session.
 //   - [Checker] reports unsafe store settings.
 //
 // Package dlm finds these with [As], so a wrapper with an Unwrap method keeps them.
@@ -198,6 +199,8 @@ type Properties struct {
 	//
 	// Clients with different offsets exclude each other, but their tokens cannot be compared.
 	TokenOffset int64
+	// Detach reports that the backend implements [Detacher].
+	Detach bool
 }
 
 // Backend is one client of a lock store.
@@ -404,6 +407,17 @@ type MultiAcquirer interface {
 	// returns an error that matches [errors.ErrUnsupported]. Package dlm then acquires
 	// them one by one.
 	AcquireAll(ctx context.Context, reqs []Request) ([]Lease, error)
+}
+
+// Detacher is implemented by backends with [Properties.SessionLeases] that can let a grant
+// outlive its session. dlm.Takeover needs it on such a backend.
+type Detacher interface {
+	// Detach makes a grant of this backend last for ttl from now, even if the backend closes.
+	// [Inspector] then reports that TTL. The grant keeps its token and can be released. A
+	// later Extend may fail, and must not tie the grant to a session again.
+	//
+	// Detach is idempotent. If the owner has no grant, it returns a [*LostError].
+	Detach(ctx context.Context, key, owner string, ttl time.Duration) error
 }
 
 // Severity is the importance of a [Finding].

@@ -64,6 +64,7 @@ var (
 	_ driver.Forcer        = (*Backend)(nil)
 	_ driver.Checker       = (*Backend)(nil)
 	_ driver.MultiAcquirer = (*Backend)(nil)
+	_ driver.Detacher      = (*Backend)(nil)
 )
 
 const (
@@ -129,6 +130,7 @@ func (b *Backend) Properties() driver.Properties {
 		Permits:       true,
 		MultiAcquire:  true,
 		SessionLeases: true,
+		Detach:        true,
 	}
 }
 

@@ -44,6 +44,7 @@ type entry struct {
 	pending sessionpool.Pending[leaseState, *entry] // requests that may still create the ticket
 
 	granted, releasing, dropped bool
+	detached                    bool // the ticket may have a lease of its own; see Detach
 
 	pins      int  // calls that may write under the name
 	orphaned  bool // the ticket may exist although the entry is dropped

@@ -85,6 +85,9 @@ var errExpiresSooner = errors.New("the new lease expires before the old one")
 func (b *Backend) startMove(e *entry, fromID clientv3.LeaseID, to *session) (txn, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	if e.detached {
+		return txn{}, errDetached
+	}
 	if e.dropped || e.leaseID != fromID || to.Ended() {
 		return txn{}, errConflict
 	}

@@ -53,7 +53,7 @@ type Hidden struct {
 	Notifier, Inspector, Forcer, Downgrader, MultiAcquirer, Resizer bool
 }
 
-// Hide returns b without some of its optional interfaces.
+// Hide returns b without some of its optional interfaces. It always hides [driver.Detacher].
 func Hide(b driver.Backend, hidden Hidden) driver.Backend {
 	var out driver.Backend = opaque{b, hidden}
 	if n, ok := driver.As[driver.Notifier](b); ok && !hidden.Notifier {
@@ -89,6 +89,7 @@ func (o opaque) Properties() driver.Properties {
 	p.Downgrade = p.Downgrade && !o.hidden.Downgrader
 	p.MultiAcquire = p.MultiAcquire && !o.hidden.MultiAcquirer
 	p.Resize = p.Resize && !o.hidden.Resizer
+	p.Detach = false
 	return p
 }
 
