@@ -7,6 +7,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/go-dlm/dlm/internal/sharing"
 )
 
 // Once runs each tick of a scheduled job on one node, when every node has its own
@@ -152,6 +154,7 @@ func (o *Once) Claim(ctx context.Context, tick string) (*Claim, error) {
 	tryCtx, cancel := context.WithTimeoutCause(ctx, window, errClaimLate)
 	defer cancel()
 	cutoff := time.Now().Add(window)
+	tryCtx = sharing.WithMinHold(tryCtx)
 	// Clear the owner: re-entry would let a run claim its own tick again.
 	lock, err := o.m.TryLock(WithOwner(tryCtx, ""), key, o.ttl)
 	if err != nil {
@@ -164,6 +167,16 @@ func (o *Once) Claim(ctx context.Context, tick string) (*Claim, error) {
 	defer o.mu.Unlock()
 	o.holds++
 	return &Claim{o: o, lock: lock, until: lock.AcquiredAt.Add(o.minHold)}, nil
+}
+
+// onceLabel adds the role by which the standbys of a [Takeover] tell a minimum hold from
+// a plain lock, if ctx is that of such a claim.
+func onceLabel(ctx context.Context, label string) string {
+	if !sharing.IsMinHold(ctx) {
+		return label
+	}
+	opts := AcquireOptions{role: sharing.OnceRole}
+	return opts.labelOr(label)
 }
 
 // minClaimWindow leaves time for a round trip however short the minimum hold is.

@@ -25,13 +25,15 @@ import (
 //
 //   - Nobody takes over after the window. Make it longer than the longest run plus
 //     the TTL.
-//   - A node that reaches a tick more than a window after it finished runs it again.
+//   - A node that starts after a tick has finished runs it again if it first reaches
+//     the store more than a window after that.
 //   - A run that hangs keeps its lock. LockConfig.MaxHold limits a run, and a standby
 //     then takes over.
 //   - Runs of different ticks can overlap, and their fencing tokens are unordered.
 //
 // Nodes that use a Once and nodes that use a Takeover for one job exclude each other,
-// so they can be changed one at a time. A run under a Once is never taken over.
+// so they can be changed one at a time. A run under a Once is never taken over. Any
+// other lock on the tick's key only delays the run.
 //
 // A Takeover has no state, needs no closing, and is safe for concurrent use.
 type Takeover struct {
@@ -61,7 +63,7 @@ const defaultTakeoverTTL = 30 * time.Second
 // its locks. An invalid argument gives an error that matches [ErrInvalid].
 //
 // A finished tick must stay locked after its process exits. The error therefore matches
-// [errors.ErrUnsupported] on stores with SessionLeases in their Properties: etcd,
+// [errors.ErrUnsupported] on stores whose Properties have SessionLeases but not Detach:
 // ZooKeeper, Consul and PostgreSQL advisory locks.
 func NewTakeover(m OptionsManager, job string, window time.Duration, cfg *TakeoverConfig) (*Takeover, error) {
 	switch {
@@ -76,7 +78,7 @@ func NewTakeover(m OptionsManager, job string, window time.Duration, cfg *Takeov
 		return nil, err
 	}
 	props := m.Properties()
-	if props.SessionLeases {
+	if props.SessionLeases && !props.Detach {
 		return nil, unsupported("takeover needs a lock that outlives its process, and locks on %s end with theirs", props.Name)
 	}
 	t := &Takeover{m: m, job: job, window: (window + time.Second - 1).Truncate(time.Second)}
@@ -105,6 +107,9 @@ func (t *Takeover) checkManager(m *Manager) error {
 	if m.inspector == nil {
 		return unsupported("takeover needs inspection, which %s does not support", m.props.Name)
 	}
+	if _, ok := driver.As[driver.Detacher](m.backend); m.props.SessionLeases && !ok {
+		return unsupported("takeover needs a lock that outlives its process, and the wrapper of %s hides driver.Detacher", m.props.Name)
+	}
 	if err := m.cfg.checkAutoRenew("Takeover"); err != nil {
 		return err
 	}
@@ -114,10 +119,14 @@ func (t *Takeover) checkManager(m *Manager) error {
 // Do runs a tick, or stands by while another node runs it. A tick is as in [Once.Do].
 // If it is "", a run and the window after it must end before the next run is due.
 //
-// If another node has finished the tick, or still runs it at the end of the window, fn
-// is not called and the error matches [ErrHeld]. A standby reads the key about once a
-// second, and outlasts an outage of the store. If the store cannot be reached at first,
-// or refuses a TTL as long as the window, Do returns that error without calling fn.
+// If another node has finished the tick, or the key is still held at the end of the window,
+// fn is not called and the error matches [ErrHeld]. A standby reads the key about once a
+// second.
+//
+// The window counts from the call. Until it ends, Do retries while the store is unavailable,
+// and reports each failed request to the manager's [Observer] as [EventStoreError]. The error
+// then matches [context.DeadlineExceeded]. Do fails at once if the store refuses the
+// credentials or a TTL as long as the window, or if a wrapper of the manager denies the call.
 //
 // The context passed to fn is derived from ctx and is canceled if the lock is lost.
 // [LockFromContext] returns the lock; do not release or extend it. Do returns fn's
@@ -168,6 +177,9 @@ func (t *Takeover) beginRun(ctx context.Context, key string, lock *Lock) error {
 	if err := t.checkManager(lock.g.m); err != nil { // NewTakeover cannot see a wrapped manager
 		return err
 	}
+	if lock.TTL >= t.window { // the run would look finished
+		return invalidf("the store has raised the TTL to %v, which is too long for a window of %v", lock.TTL, t.window)
+	}
 	if err := t.checkWindow(ctx, key); err != nil {
 		return err
 	}
@@ -205,7 +217,8 @@ func (t *Takeover) endRun(ctx context.Context, lock *Lock, succeeded bool) error
 	}
 	lock.exitSection()
 	if passOn || errors.Is(err, ErrLost) {
-		return joinRelease(ctx, t.m, lock, nil) // it returns the loss
+		releaseErr := joinRelease(ctx, t.m, lock, nil) // it returns a loss too
+		return cmp.Or(err, releaseErr)
 	}
 	return err
 }
@@ -217,15 +230,18 @@ func (t *Takeover) markFinished(ctx context.Context, lock *Lock) error {
 	m := lock.g.m
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lock.TTL)
 	defer cancel()
-	err := t.m.ExtendLock(ctx, lock, t.window)
-	for failures := 1; err != nil && !permanent(err) && lock.Err() == nil && ctx.Err() == nil; failures++ {
+	err := t.sendMark(ctx, lock)
+	for failures := 1; err != nil && !permanent(err) && !errors.Is(err, ErrLost) && lock.Err() == nil && ctx.Err() == nil; failures++ {
 		sleep(ctx, m.ctx, m.policy.Backoff(failures))
-		err = t.m.ExtendLock(ctx, lock, t.window)
+		err = t.sendMark(ctx, lock)
 	}
 	if err != nil {
+		err = fmt.Errorf("dlm: the tick may not be marked as finished, so a standby may run it again: %w", err)
+		if lock.ofSession() { // without a release, it would look like a run for as long as the session lasts
+			return joinRelease(ctx, t.m, lock, err)
+		}
 		// The store may have applied the extension, so a release could undo the mark.
-		ended := m.abandon(lock, lock.TTL, false)
-		return cmp.Or(ended, fmt.Errorf("dlm: the tick may not be marked as finished, so a standby may run it again: %w", err))
+		return cmp.Or(m.abandon(lock, lock.TTL, false), err)
 	}
 	if err := m.abandon(lock, t.window, true); err != nil {
 		return err
@@ -236,4 +252,21 @@ func (t *Takeover) markFinished(ctx context.Context, lock *Lock) error {
 		store.ReportPlannedExpiry(ctx, lock.Handle().lease())
 	}
 	return nil
+}
+
+// sendMark makes one request to keep the lock for the window.
+func (t *Takeover) sendMark(ctx context.Context, lock *Lock) error {
+	if !lock.ofSession() {
+		return t.m.ExtendLock(ctx, lock, t.window)
+	}
+	m := lock.g.m
+	if err := m.enterHeld(ctx, lock); err != nil {
+		return m.wrap("extend", lock.Key, err)
+	}
+	defer m.calls.Done()
+	store, _ := driver.As[driver.Detacher](m.backend) // checkManager has found it
+	err := m.callStore(ctx, "extend", lock.Key, func(ctx context.Context) error {
+		return store.Detach(ctx, lock.Key, lock.Value, t.window)
+	})
+	return m.wrap("extend", lock.Key, err)
 }

@@ -7,9 +7,13 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/internal/sharing"
 )
 
-var takeoverCases = []testCase{{"StandbyFinishesTheTick", standbyFinishesTheTick}}
+var takeoverCases = []testCase{
+	{"StandbyFinishesTheTick", standbyFinishesTheTick},
+	{"OnlyARunFinishesTheTick", onlyARunFinishesTheTick},
+}
 
 // takeoverWindow is longer than any case, and allows a TTL that outlasts it too.
 const takeoverWindow = 2 * ttl
@@ -18,7 +22,7 @@ func takeovers(t *testing.T, cfg *Config) {
 	runIfSupported(t, cfg, takeoverCases, func(s *stage, c *client) bool {
 		_, err := dlm.NewTakeover(c.OptionsManager, "job", takeoverWindow, nil)
 		_, readErr := c.GetLock(s.ctx, "job")
-		if c.Properties().SessionLeases || errors.Is(readErr, errors.ErrUnsupported) {
+		if props := c.Properties(); props.SessionLeases && !props.Detach || errors.Is(readErr, errors.ErrUnsupported) {
 			if !errors.Is(err, errors.ErrUnsupported) {
 				s.Errorf("NewTakeover: %v, want ErrUnsupported", err)
 			}
@@ -90,4 +94,44 @@ func standbyFinishesTheTick(s *stage) {
 	if !errors.Is(late.err, dlm.ErrHeld) || late.lock != 0 {
 		s.Errorf("the late node returned %v, with token %d; want it to skip the tick", late.err, late.lock)
 	}
+}
+
+// onlyARunFinishesTheTick checks that a plain lock only delays the run, and that a waiter
+// does not change how a tick reads.
+func onlyARunFinishesTheTick(s *stage) {
+	const key = "job@tick"
+	other, runner := s.open(nil), s.open(nil)
+	plain := func(ctx context.Context, ttl time.Duration) (*dlm.Lock, error) {
+		return other.AcquireLock(ctx, key, ttl)
+	}
+	wantState := func(want sharing.Tick) {
+		s.Helper()
+		info, err := other.GetLock(s.ctx, key)
+		if err != nil || len(info.Holders) != 1 {
+			s.Fatalf("the key is %+v, %v; want one holder", info, err)
+		}
+		if holder, got := sharing.TickHolder(info.Holders, other.Properties()); got != want {
+			s.Errorf("the holder %+v gives the state %d, want %d", holder, got, want)
+		}
+	}
+	blocker := s.take(plain)
+	started, finish := make(chan struct{}), make(chan struct{})
+	run := s.doTick(runner, func(ctx context.Context) error {
+		close(started)
+		select {
+		case <-finish:
+		case <-ctx.Done():
+		}
+		return ctx.Err()
+	})
+	next(s, "the standby to queue", runner.waits)
+	s.release(blocker)
+	next(s, "the run", started)
+	waiter := s.wait(other, plain)
+	wantState(sharing.Running)
+
+	close(finish)
+	await(s, "the run", run)
+	wantState(sharing.Finished)
+	_ = giveUp(s, waiter)
 }

@@ -75,7 +75,7 @@ func TestTakeoverOutcomes(t *testing.T) {
 	}
 }
 
-// The command stands by for a runner in any language, and for no other holder.
+// The command skips the job only for a finished run or a minimum hold, in any language.
 func TestTakeoverStandby(t *testing.T) {
 	for _, c := range []struct {
 		name, label string
@@ -83,7 +83,8 @@ func TestTakeoverStandby(t *testing.T) {
 		message     string
 		after       time.Duration
 	}{
-		{"minimum hold", "other", time.Minute, "is held by other/", 0},
+		{"minimum hold", "other+once", time.Minute, "is held by other+once/", 0},
+		{"plain lock", "other", time.Minute, "--takeover ended before the job could run", 99*sec - ms},
 		{"finished", "other+run:600s", 10 * time.Minute, "that run has finished", 0},
 		{"running", "other+run:600s", time.Minute, "--takeover ended before it saw that run end", 99*sec - ms},
 	} {

@@ -16,6 +16,9 @@ const TTLCheckSuffix = "/ttl-check"
 // PoolRole is the role of a caller in a pool's queue.
 const PoolRole = "+pool"
 
+// OnceRole is the role of a run with a minimum hold.
+const OnceRole = "+once"
+
 // ItemKey returns the key of a pool's item.
 func ItemKey(pool, item string) string { return pool + "/" + item }
 
@@ -39,11 +42,11 @@ func RunRole(window time.Duration, tookOver bool) string {
 
 // role is a parsed role. The zero role is that of a plain lock.
 type role struct {
-	name   string // "pool", "item", "run" or "takeover"
+	name   string // "pool", "item", "once", "run" or "takeover"
 	number int64  // the slashes of an item, or the seconds of a window
 }
 
-var rolePattern = regexp.MustCompile(`\+(?:(pool|item)|(item):([0-9]{1,3})|(run|takeover):([0-9]{1,9})s)$`)
+var rolePattern = regexp.MustCompile(`\+(?:(pool|item|once)|(item):([0-9]{1,3})|(run|takeover):([0-9]{1,9})s)$`)
 
 // parseOwner splits a lock's value into the caller's own label and the role.
 func parseOwner(owner string) (label string, r role) {
@@ -66,9 +69,11 @@ type Tick uint8
 
 // The states of a tick whose key is held.
 const (
-	// Claimed is a hold without takeover, such as a minimum hold. Its end does not tell
-	// whether the job has finished, so nobody may take it over.
-	Claimed Tick = iota
+	// Blocked is a lock that is no run of the job. The tick is still to be run when it ends.
+	Blocked Tick = iota
+	// Claimed is a run with a minimum hold. Its end does not tell whether the job has
+	// finished, so nobody may take it over.
+	Claimed
 	// Running is a runner that has not finished.
 	Running
 	// Finished is a runner that has extended its lease to the window in its role.
@@ -82,8 +87,10 @@ const maxRounding = time.Second
 func TickState(holder driver.HolderInfo) Tick {
 	_, r := parseOwner(holder.Owner)
 	switch {
-	case r.name != "run" && r.name != "takeover":
+	case r.name == "once":
 		return Claimed
+	case r.name != "run" && r.name != "takeover":
+		return Blocked
 	case holder.TTL >= time.Duration(r.number)*time.Second:
 		return Finished
 	case holder.Remaining > holder.TTL+maxRounding:

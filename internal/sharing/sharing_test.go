@@ -36,11 +36,12 @@ func TestTickState(t *testing.T) {
 		{"web:1+run:60s/X", time.Minute, sharing.Finished, false},
 		{"a/b+takeover:60s/X@client", time.Second, sharing.Running, true},
 		{"a/b+takeover:60s/X@client", time.Hour, sharing.Finished, true},
-		{"web:1/X", time.Second, sharing.Claimed, false},
-		{"web:1+item/X", time.Second, sharing.Claimed, false},
-		{"web+run:60s:1/X", time.Second, sharing.Claimed, false},
-		{"web+run:99999999999999999999s/X", time.Second, sharing.Claimed, false},
-		{"", time.Second, sharing.Claimed, false},
+		{"web:1+once/X@client", time.Second, sharing.Claimed, false},
+		{"web:1/X", time.Second, sharing.Blocked, false},
+		{"web:1+item/X", time.Second, sharing.Blocked, false},
+		{"web+run:60s:1/X", time.Second, sharing.Blocked, false},
+		{"web+run:99999999999999999999s/X", time.Second, sharing.Blocked, false},
+		{"", time.Second, sharing.Blocked, false},
 	} {
 		if got := sharing.TickState(driver.HolderInfo{Owner: c.owner, TTL: c.ttl}); got != c.want {
 			t.Errorf("%q with a TTL of %v: state %d, want %d", c.owner, c.ttl, got, c.want)
@@ -90,5 +91,25 @@ func TestPools(t *testing.T) {
 	}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got  %+v\nwant %+v", got, want)
+	}
+}
+
+func TestTickHolder(t *testing.T) {
+	plain, once := driver.HolderInfo{Owner: "a/X"}, driver.HolderInfo{Owner: "b+once/X"}
+	rounded := driver.HolderInfo{Owner: "c+run:600s/X", TTL: 61 * time.Second, Remaining: 65 * time.Second}
+	for _, c := range []struct {
+		holders  []driver.HolderInfo // the last one decides
+		sessions bool
+		want     sharing.Tick
+	}{
+		{[]driver.HolderInfo{plain}, false, sharing.Blocked},
+		{[]driver.HolderInfo{plain, once}, false, sharing.Claimed},
+		{[]driver.HolderInfo{rounded}, false, sharing.Finished},
+		{[]driver.HolderInfo{rounded}, true, sharing.Running},
+	} {
+		holder, got := sharing.TickHolder(c.holders, driver.Properties{SessionLeases: c.sessions})
+		if got != c.want || holder != c.holders[len(c.holders)-1] {
+			t.Errorf("%+v: state %d of %+v", c, got, holder)
+		}
 	}
 }

@@ -76,6 +76,18 @@ func explain(ctx context.Context, store *dlmurl.Store, err error) string {
 	return strings.Join(causes, "; ")
 }
 
+// WrongTLS reports whether every address of the store responds, but disagrees with the
+// URL about TLS. Some clients report that mistake as they do an outage.
+func WrongTLS(ctx context.Context, store *dlmurl.Store) bool {
+	if len(store.Addrs) == 0 || store.Name == "kubernetes" { // that backend tells them apart
+		return false
+	}
+	failures := probeAll(ctx, store)
+	all := errors.Join(failures...)
+	mayBeDown := errors.As(all, new(*net.OpError)) || errors.As(all, new(inconclusiveProbe))
+	return len(failures) == len(store.Addrs) && !mayBeDown && ctx.Err() == nil
+}
+
 // probeAll returns one error for each address that cannot be connected to.
 func probeAll(ctx context.Context, store *dlmurl.Store) []error {
 	ctx, cancel := context.WithTimeout(ctx, timeouts.Probe)

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/signal"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -17,7 +18,9 @@ import (
 	"github.com/go-dlm/dlm/cmd/dlm/internal/failure"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/interrupt"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
+	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/sharing"
 )
 
 // request acquires one lock for dlm run or dlm acquire.
@@ -38,6 +41,10 @@ type request struct {
 	signals   chan os.Signal
 	queued    chan struct{} // receives when the store has queued the request
 	trace     *acquireTrace
+
+	minHold  time.Duration // of --min-hold
+	window   time.Duration // of --takeover
+	inOutage atomic.Bool   // a standby has reported that the store is unavailable
 
 	// Set by take.
 	manager *dlm.Manager
@@ -144,9 +151,13 @@ func (r *request) warnOfLeftover() {
 // await shows progress until done is closed, or returns a reason to give up.
 func (r *request) await(ctx context.Context, done <-chan struct{}) error {
 	expired, stopTimer := make(chan error, 1), func() {}
-	// A busy file is worth waiting for, unless the user has set a limit.
-	if r.env.Store.File == "" || r.env.ConnectTimeout.Explicit {
-		stopTimer = r.env.ConnectTimeout.Start(ctx, r.env.Store, r.storeProgress(), func(err error) { expired <- err })
+	// A busy file is worth waiting for, unless the user has set a limit. A standby only warns.
+	if r.env.Store.File == "" || r.env.ConnectTimeout.Explicit || r.window > 0 {
+		stopTimer = r.env.ConnectTimeout.Start(ctx, r.env.Store, r.storeProgress(), func(err error) {
+			if !r.outlastsTimeout(ctx) {
+				expired <- err
+			}
+		})
 	}
 	defer stopTimer()
 	var busy <-chan error
@@ -183,10 +194,7 @@ func (r *request) await(ctx context.Context, done <-chan struct{}) error {
 }
 
 func (r *request) take(ctx context.Context) (err error) {
-	// await ends it sooner. Without a deadline, some clients would apply a short one of their own.
-	openCtx, cancel := context.WithTimeout(ctx, max(r.env.ConnectTimeout.Limit, connect.MaxSlowCall)+connect.StoreTimeout)
-	defer cancel()
-	r.trace.Backend, err = r.env.Store.Open(openCtx)
+	r.trace.Backend, err = r.open(ctx)
 	if err != nil {
 		return connect.Unavailable(ctx, r.env.Store, err)
 	}
@@ -204,6 +212,7 @@ func (r *request) take(ctx context.Context) (err error) {
 		}
 	}
 	if r.want.Wait > 0 {
+		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, r.want.Wait)
 		defer cancel()
 	}
@@ -216,8 +225,25 @@ func (r *request) take(ctx context.Context) (err error) {
 	}
 }
 
+func (r *request) open(ctx context.Context) (driver.Backend, error) {
+	if r.window > 0 {
+		return r.openInWindow(ctx)
+	}
+	// await ends it sooner. Without a deadline, some clients would apply a short one of their own.
+	return r.openWithin(ctx, max(r.env.ConnectTimeout.Limit, connect.MaxSlowCall)+connect.StoreTimeout)
+}
+
+func (r *request) openWithin(ctx context.Context, timeout time.Duration) (driver.Backend, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return r.env.Store.Open(ctx)
+}
+
 // takeKey acquires the lock on the key itself.
 func (r *request) takeKey(ctx context.Context) (*dlm.Lock, error) {
+	if r.minHold > 0 {
+		ctx = sharing.WithMinHold(ctx)
+	}
 	return r.manager.Acquire(ctx, r.key, r.want.TTL, &r.want.Options)
 }
 

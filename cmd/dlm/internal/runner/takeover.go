@@ -47,7 +47,7 @@ func (j *job) claimTick(ctx context.Context) (*dlm.Lock, error) {
 	tick, claimed := &tickRun{finished: make(chan struct{}), result: make(chan error, 1)}, make(chan *dlm.Lock, 1)
 	go func() {
 		defer cancel()
-		tick.result <- takeover.Do(runCtx, "", func(ctx context.Context) error {
+		tick.result <- takeover.Do(sharing.WithStart(runCtx, j.began), "", func(ctx context.Context) error {
 			claimed <- dlm.LockFromContext(ctx)
 			select {
 			case <-tick.finished:
@@ -70,8 +70,12 @@ func (j *job) claimTick(ctx context.Context) (*dlm.Lock, error) {
 func (j *job) explainSkip(err error, seen sharing.Tick) error {
 	held, isHeld := errors.AsType[*dlm.LockConflictError](err)
 	switch {
-	case errors.Is(err, dlm.ErrInvalid) && strings.Contains(err.Error(), "window"):
+	case errors.Is(err, dlm.ErrInvalid) && strings.Contains(err.Error(), "for the window"):
 		return failure.Errorf(failure.Usage, "--takeover: %s", strings.Replace(display.PlainError(err), "lower --ttl", "lower --takeover", 1))
+	case isHeld && held.Holder == "" && held.Reason != "": // not a conflict, which -E 0 would hide
+		return failure.Errorf(failure.Unavailable, "%v granted no lock before --takeover ended: %s", j.env.Store, held.Reason)
+	case isHeld && seen == sharing.Blocked:
+		held.Reason = "--takeover ended before the job could run"
 	case isHeld && seen == sharing.Finished:
 		held.Reason = "that run has finished"
 	case isHeld && seen == sharing.Running:
@@ -135,7 +139,9 @@ func (s *tickStore) storeKey(key string) string {
 func (s *tickStore) state() sharing.Tick { return sharing.Tick(s.seen.Load()) }
 
 func (s *tickStore) Acquire(ctx context.Context, key string, ttl time.Duration, opts *dlm.AcquireOptions) (*dlm.Lock, error) {
-	return s.Manager.Acquire(ctx, s.storeKey(key), ttl, opts)
+	lock, err := s.Manager.Acquire(ctx, s.storeKey(key), ttl, opts)
+	s.r.noteOutage(ctx, err)
+	return lock, err
 }
 
 func (s *tickStore) TryLock(ctx context.Context, key string, ttl time.Duration) (*dlm.Lock, error) {
@@ -146,12 +152,22 @@ func (s *tickStore) TryLock(ctx context.Context, key string, ttl time.Duration) 
 func (s *tickStore) GetLock(ctx context.Context, key string) (*dlm.LockInfo, error) {
 	info, err := s.Manager.GetLock(ctx, s.storeKey(key))
 	if err != nil {
+		s.r.noteOutage(ctx, err)
 		return nil, err
 	}
-	if len(info.Holders) > 0 {
-		s.seen.Store(uint32(sharing.TickState(info.Holders[0])))
+	if len(info.Holders) == 0 {
+		if _, last, _ := s.r.trace.snapshot(); last.failures == 0 { // the store refuses a free key
+			task.Signal(s.r.queued)
+		}
+		return info, nil
 	}
-	if len(info.Holders) == 0 || s.state() == sharing.Running {
+	holder, state := sharing.TickHolder(info.Holders, s.Properties())
+	s.seen.Store(uint32(state))
+	s.r.trace.noteHolder(holder.Owner)
+	if state == sharing.Running {
+		s.r.inOutage.Store(false)
+	}
+	if state == sharing.Running || state == sharing.Blocked {
 		task.Signal(s.r.queued)
 	}
 	return info, nil

@@ -93,6 +93,13 @@ func (t *acquireTrace) noteFailure(ctx context.Context, err error) {
 	}
 }
 
+// noteHolder records that a read has found the key held, which outdates earlier failures.
+func (t *acquireTrace) noteHolder(owner string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.state = waitState{holders: []string{owner}}
+}
+
 // failing reports whether the store has just responded with an error.
 func (t *acquireTrace) failing() bool {
 	t.mu.Lock()
