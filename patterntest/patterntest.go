@@ -32,7 +32,7 @@ var backendCases = []string{
 	"AWaiterIsNoticed", "SharesFollowTheMembers", "AnotherSizeIsRefused",
 	"OneLeaderAfterAnother",
 	"OneRunPerTick",
-	"StandbyFinishesTheTick",
+	"StandbyFinishesTheTick", "OnlyARunFinishesTheTick",
 	"EachItemHasOneHolder", "CallersInOrder",
 }
 

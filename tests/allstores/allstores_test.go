@@ -59,6 +59,7 @@ func TestAllStores(t *testing.T) {
 				t.Run("CloseOutlastsSession", store{rig.Store{URL: s.URL + param}}.closeOutlastsSession)
 			}
 			t.Run("CloseDuringTick", s.closeDuringTick)
+			t.Run("MarkOutlivesItsManager", s.markOutlivesItsManager)
 			t.Run("ShutdownWithCanceledContext", s.shutdownWithCanceledContext)
 			t.Run("ListReportsRemaining", s.listReportsRemaining)
 			t.Run("LongestTTL", s.longestTTL)

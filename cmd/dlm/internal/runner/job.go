@@ -54,6 +54,7 @@ type job struct {
 func newJob(req *request, cmd *Command) *job {
 	j := &job{request: req, cmd: cmd, renewed: make(chan struct{}, 1)}
 	req.observer = j
+	req.minHold, req.window = cmd.MinHold, cmd.Takeover
 	switch {
 	case req.want.Items != nil:
 		req.obtain = j.takeItem // the key is not known yet
