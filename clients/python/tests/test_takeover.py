@@ -63,16 +63,18 @@ async def test_standby_takes_over_when_the_lease_expires_and_the_tick_then_stays
 @pytest.mark.parametrize(
     ("label", "ttl", "stands_by"),
     [
-        ("once", 30, False),
+        ("x+once", 30, False),
+        ("plain", 30, True),
+        ("x+once/y", 30, True),
         ("x+run:60s", 60, False),  # its own window counts, not the standby's
         ("x+takeover:60s", 60, False),
         ("x+run:60s", 30, True),
         ("a/b+takeover:9000s", 4000, True),
-        ("x+run:60s/y", 30, False),
+        ("x+run:60s/y", 60, True),
     ],
 )
 @virtual
-async def test_only_an_unfinished_runner_is_waited_for(label, ttl, stands_by):
+async def test_only_an_unfinished_runner_or_a_plain_lock_is_waited_for(label, ttl, stands_by):
     a, b = hosts(2)
     await a.start(Claim("k", ttl, 0, label=label))
     assert await wait([b.start(tick())], 5) != stands_by
@@ -109,7 +111,15 @@ async def test_standby_gives_up_before_a_missed_mark_can_expire(fault, error):
     assert round(loop_time(), 6) == 98.999
 
 
-@pytest.mark.parametrize(("method", "fault"), [("TryLock", "refused"), ("Get", failure("PERMISSION_DENIED"))])
+@pytest.mark.parametrize(
+    ("method", "fault"),
+    [
+        ("TryLock", failure("UNAUTHENTICATED")),
+        ("TryLock", failure("INVALID")),
+        ("TryLock", (400, "plain HTTP on a TLS port")),
+        ("Get", failure("PERMISSION_DENIED")),
+    ],
+)
 @virtual
 async def test_new_call_does_not_stand_by_without_access(method, fault):
     a, b = hosts(2)
@@ -117,6 +127,44 @@ async def test_new_call_does_not_stand_by_without_access(method, fault):
     b.fault = lambda name, _: fault if name in (method, "Acquire") else None
     assert not isinstance(await error_of(b.start(tick())), dlm.HeldError)
     assert loop_time() <= 10
+
+
+@pytest.mark.parametrize("fault", ["refused", "silent", "lost", failure("GRANTS_PAUSED"), failure("RATE_LIMITED")])
+@pytest.mark.parametrize("finished", [False, True])
+@virtual
+async def test_outage_at_the_start_is_outlasted(fault, finished, monkeypatch):
+    warnings = []
+    monkeypatch.setattr("dlm_client._standby.warn", lambda *args: warnings.append(args))
+    a, b = hosts(2)
+    if finished:
+        await complete(a, await a.start(tick("a")))
+    b.fault = lambda *_: fault if loop_time() < 100 else None
+    with pytest.raises(dlm.HeldError) if finished else contextlib.nullcontext():
+        await b.start(tick("b"))
+    assert (await a.labels(), len(warnings)) == ({"k": ["a+run:3600s" if finished else "b+run:3600s"]}, 1)
+
+
+@pytest.mark.parametrize("options", [{}, {"shared": True}, {"permits": 2}])
+@virtual
+async def test_other_locks_only_delay_the_run(options):
+    other, *standbys = hosts(3)
+    lock = await other.start(Claim("k", 30, 0, **options))
+    calls = [host.start(tick()) for host in standbys]
+    await sleep(100.5)  # between two polls
+    if "permits" not in options:
+        other.start(Claim("k", 30, math.inf, **options))  # the key is never free
+        await sleep(1)
+    await other.session.finish(lock)
+    await sleep(1)
+    winner = [call.done() for call in calls].index(True)
+    await complete(standbys[winner], calls[winner].result())
+    assert "finished" in str(await error_of(calls[1 - winner]))
+    assert (await other.labels())["k"].count("me+run:3600s") == 1
+
+
+def test_run_under_once_is_skipped():
+    with FakeClient() as client, client.once("k", min_hold=60):
+        pytest.raises(dlm.HeldError, client.takeover("k", window=3).__enter__).match("claimed")
 
 
 @virtual

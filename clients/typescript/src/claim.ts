@@ -1,6 +1,6 @@
 import { isDate } from "node:util/types";
 import { InvalidError } from "./errors.js";
-import { itemRole, maxLabelBytes, poolRole, withRole } from "./roles.js";
+import { itemRole, maxLabelBytes, onceRole, poolRole, withRole } from "./roles.js";
 import type { Settings } from "./settings.js";
 import type { LeadOptions, LockOptions, MultiOptions, OnceOptions, TakeoverOptions } from "./types.js";
 
@@ -105,7 +105,12 @@ export function onceClaim(key: string, options: OnceOptions, defaults: Defaults)
   const { ttlMs = defaults.ttlMs } = options;
   const claim = lockClaim(tickKey(key, tick), { ttlMs, label, waitMs: 0 }, defaults);
   const renewTtlMs = options.ttlMs === undefined ? Math.min(claim.ttlMs, covering) : claim.ttlMs;
-  return { ...claim, ttlMs: Math.max(covering, renewTtlMs), minHold: { ms: minHoldMs, renewTtlMs } };
+  return {
+    ...claim,
+    label: withRole(claim.label || defaults.label, onceRole),
+    ttlMs: Math.max(covering, renewTtlMs),
+    minHold: { ms: minHoldMs, renewTtlMs },
+  };
 }
 
 /** Its key is that of onceClaim, so that hosts can change between the two one at a time. */

@@ -4,6 +4,7 @@ import type { Holder } from "./types.js";
 
 export const maxLabelBytes = 128;
 export const poolRole = "+pool";
+export const onceRole = "+once";
 
 /** Appends a role. The label is cut between two characters to leave room for it. */
 export function withRole(label: string, role: string): string {
@@ -21,10 +22,10 @@ export function runnerRole(windowMs: number, tookOver: boolean): string {
   return `+${tookOver ? "takeover" : "run"}:${windowMs / 1000}s`;
 }
 
-/** Returns what the holder of a tick's key is doing. One without a runner's role, as under once, has claimed it. */
-export function tickState({ owner, ttlMs, remainingMs }: Holder): "claimed" | "running" | "finished" {
+/** Returns what the holder of a tick's key is doing. A run under once claims it, and a plain lock blocks it. */
+export function tickState({ owner, ttlMs, remainingMs }: Holder): "blocked" | "claimed" | "running" | "finished" {
   const role = /\+(?:run|takeover):(\d{1,9})s\/[^/]*$/.exec(owner);
-  if (!role) return "claimed";
+  if (!role) return /\+once\/[^/]*$/.test(owner) ? "claimed" : "blocked";
   // A renewal that reaches the store after the mark can replace its TTL, but does not shorten the lease.
   const marked = ttlMs >= Number(role[1]) * 1000 || remainingMs > ttlMs + 1000;
   return marked ? "finished" : "running";

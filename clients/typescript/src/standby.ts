@@ -3,23 +3,42 @@
 import { onAbort, sleep } from "./async.js";
 import type { Backend } from "./backend.js";
 import { type TickClaim, ttlCheckSuffix } from "./claim.js";
-import { HeldError, InvalidError, LimitError, PermissionDeniedError, UnauthenticatedError, UnavailableError } from "./errors.js";
-import { discard, Grant, keepUnlessAborted } from "./grant.js";
+import {
+  HeldError,
+  InvalidError,
+  LimitError,
+  PermissionDeniedError,
+  PermitsError,
+  UnauthenticatedError,
+  UnavailableError,
+} from "./errors.js";
+import { discard, type Grant, keepUnlessAborted } from "./grant.js";
 import { runnerRole, tickState, withRole } from "./roles.js";
-import type { Holder } from "./types.js";
+import type { KeyInfo } from "./types.js";
 
 /** The longest pause between a standby's requests. */
 const pollMs = 1000;
 
-const canPass = (error: unknown): error is Error =>
-  error instanceof HeldError || error instanceof UnavailableError || error instanceof LimitError;
+const isConflict = (error: unknown): boolean => error instanceof HeldError || error instanceof PermitsError;
+
+/** Wrong credentials and TLS settings fail a new call, but do not end a wait. */
+const isRefusal = (error: unknown): boolean =>
+  error instanceof UnauthenticatedError ||
+  error instanceof PermissionDeniedError ||
+  (error instanceof UnavailableError && /ca and server_name|the port uses TLS/.test(error.message));
+
+const canPass = (error: unknown): boolean =>
+  isConflict(error) || error instanceof UnavailableError || error instanceof LimitError;
 
 const windowOver = (): Error =>
   new UnavailableError("the tick is skipped: the window is over, so another host may have finished it");
 
-/** It polls instead of waiting in the key's queue: a finished run keeps the key, and no waiter is told of that. */
+/** It polls the key, because a finished run keeps it, and no waiter is told of that. */
 export class Standby {
+  #sawHolder = false;
   #sawRunner = false;
+  /** Whether the current outage has been reported. */
+  #warned = false;
   /** Why the latest poll did not get the lock. */
   #lastError: Error | undefined;
 
@@ -53,48 +72,93 @@ export class Standby {
   }
 
   async #pollUntilGranted(signal: AbortSignal): Promise<Grant> {
-    const { clock } = this.backend;
-    try {
-      return await this.#try(signal);
-    } catch (error) {
-      if (!(error instanceof HeldError)) throw error;
-      this.#lastError = error;
+    let grant = await this.#request(0, signal);
+    while (!grant) grant = await this.#poll(signal);
+    return grant;
+  }
+
+  #pauseMs(): number {
+    return pollMs * (1 - this.backend.clock.random() / 2);
+  }
+
+  /** Reads the key, and requests it unless a run holds it. Pauses if that gives no lock. */
+  async #poll(signal: AbortSignal): Promise<Grant | undefined> {
+    let pauseMs = this.#pauseMs();
+    let grant: Grant | undefined;
+    const info = await this.#read(signal);
+    if (info) {
+      const [holder] = info.holders;
+      if (!holder) grant = await this.#request(0, signal);
+      // A semaphore's queue admits no plain lock.
+      else if (tickState(holder) === "blocked" && info.permits <= 1) grant = await this.#queue(signal);
+      else if (holder.remainingMs > 0) pauseMs = Math.min(pauseMs, holder.remainingMs + 1);
     }
-    for (;;) {
-      const outcome = await this.#poll(signal);
-      if (outcome instanceof Grant) return outcome;
-      let pauseMs = pollMs * (1 - clock.random() / 2);
-      if (outcome) this.#standBy(outcome);
-      if (outcome && outcome.remainingMs > 0) pauseMs = Math.min(pauseMs, outcome.remainingMs + 1);
-      await sleep(clock, pauseMs, signal);
+    if (!grant) await sleep(this.backend.clock, pauseMs, signal);
+    return grant;
+  }
+
+  /** Resolves to the key's state, or to undefined after a failure that can pass. Rejects with HeldError to skip the tick. */
+  async #read(signal: AbortSignal): Promise<KeyInfo | undefined> {
+    const info = await this.#unlessFailing(() => this.backend.get(this.tick.key, signal), signal);
+    for (const holder of info?.holders ?? []) {
+      const state = tickState(holder);
+      this.#lastError = new HeldError(this.tick.key, holder.owner, holder.remainingMs);
+      this.#sawHolder = true;
+      if (state === "blocked") continue;
+      if (state !== "running") throw this.#lastError;
+      this.#sawRunner = true;
+      this.#warned = false;
+    }
+    return info;
+  }
+
+  /**
+   * Waits in the key's queue, because other locks may follow each other without leaving the key free. Keeps reading the key,
+   * in case a host further ahead runs the tick.
+   */
+  async #queue(signal: AbortSignal): Promise<Grant | undefined> {
+    const over = new AbortController();
+    const unlink = onAbort(signal, () => over.abort(signal.reason));
+    this.#watch(over.signal).catch((error: unknown) => over.abort(error));
+    try {
+      return await this.#request(Infinity, over.signal);
+    } finally {
+      unlink();
+      over.abort();
     }
   }
 
-  /** Resolves to the key's holder, or to the lock if the key was free, or to undefined after a failure that can pass. */
-  async #poll(signal: AbortSignal): Promise<Grant | Holder | undefined> {
+  async #watch(signal: AbortSignal): Promise<never> {
+    for (;;) {
+      await sleep(this.backend.clock, this.#pauseMs(), signal);
+      await this.#read(signal);
+    }
+  }
+
+  /** Resolves to the tick's lock, or to undefined after a failure that can pass. */
+  #request(waitMs: number, signal: AbortSignal): Promise<Grant | undefined> {
+    const { tick } = this;
+    const label = withRole(tick.label, runnerRole(tick.windowMs, this.#sawRunner));
+    return this.#unlessFailing(() => this.backend.acquire({ ...tick, label, waitMs }, signal), signal);
+  }
+
+  /** Makes a request. Records a failure that can pass, and warns once of an outage. */
+  async #unlessFailing<T>(request: () => Promise<T>, signal: AbortSignal): Promise<T | undefined> {
+    signal.throwIfAborted();
     try {
-      const { holders } = await this.backend.get(this.tick.key, signal);
-      return holders[0] ?? (await this.#try(signal));
+      return await request();
     } catch (error) {
-      // Wrong credentials fail a new call at once, but do not end a wait.
-      const refused = error instanceof UnauthenticatedError || error instanceof PermissionDeniedError;
-      if (!(canPass(error) || (refused && this.#sawRunner))) throw error;
+      signal.throwIfAborted();
+      const passes = isRefusal(error) ? this.#sawHolder : canPass(error);
+      if (!passes || !(error instanceof Error)) throw error;
       this.#lastError = error;
+      if (!this.#warned && !isConflict(error)) {
+        this.#warned = true;
+        const warning = `cannot use the daemon for ${JSON.stringify(this.tick.key)}; retrying until the window ends`;
+        process.emitWarning(`${warning}: ${error.message}`, "DlmWarning");
+      }
       return undefined;
     }
-  }
-
-  /** Throws HeldError unless the holder is a runner that has not finished. */
-  #standBy(holder: Holder): void {
-    this.#lastError = new HeldError(this.tick.key, holder.owner, holder.remainingMs);
-    if (tickState(holder) !== "running") throw this.#lastError;
-    this.#sawRunner = true;
-  }
-
-  #try(signal: AbortSignal): Promise<Grant> {
-    const { tick } = this;
-    signal.throwIfAborted();
-    return this.backend.acquire({ ...tick, label: withRole(tick.label, runnerRole(tick.windowMs, this.#sawRunner)) }, signal);
   }
 
   /**

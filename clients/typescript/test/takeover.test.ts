@@ -39,15 +39,14 @@ test("a standby takes over when the lease expires, renews, and marks the tick as
   assert.deepEqual([world.bodies("Release").map(({ key }) => key), world.calls("Report")], [["k/ttl-check"], ["a@135000"]]);
 });
 
-test("only an unfinished runner is waited for", async () => {
+test("among runs, only an unfinished runner is waited for", async () => {
   for (const [reply, standsBy] of [
-    [holder("once/1", 30), false],
+    [holder("x+once/1", 30), false],
     [holder("x+run:60s/1", 60), false], // its own window counts, not the standby's
     [holder("x+takeover:60s/1@app", 60), false],
     [holder("x+run:3600s/1", 30, 3000), false], // a renewal arrived after the mark
     [holder("x+run:60s/1", 30), true],
     [holder("a/b+takeover:9000s/1", 4000), true],
-    [holder("x+run:60s/y/1", 30), false],
   ] as const) {
     const world = standingBy(() => reply);
     const result = world.watch(world.client.takeover("k", hour, () => assert.fail()));
@@ -72,16 +71,68 @@ test("a standby gives up before a mark that it has missed can expire", async () 
 });
 
 test("a new call does not stand by without access", async () => {
-  const unreachable = new World();
-  unreachable.script = ({ method }) => (method === "Info" ? undefined : reset);
+  const refusing = (reply: Reply): World => {
+    const world = new World();
+    world.script = ({ method }) => (method === "Info" ? undefined : reply);
+    return world;
+  };
   for (const [world, name] of [
-    [unreachable, "UnavailableError"],
+    [refusing(refusal("UNAUTHENTICATED")), "UnauthenticatedError"],
+    [refusing(refusal("INVALID")), "InvalidError"],
     [standingBy(() => refusal("PERMISSION_DENIED")), "PermissionDeniedError"],
   ] as const) {
     const result = world.watch(world.client.takeover("k", hour, () => assert.fail()));
     await world.clock.runTo(12_000);
     assert.equal(nameOf(result.error), name);
   }
+});
+
+test("an outage at the start is outlasted, with one warning", async (t) => {
+  const warn = t.mock.method(process, "emitWarning", () => undefined);
+  for (const [reply, warnings] of [
+    [reset, 1],
+    [silent, 1],
+    [refusal("GRANTS_PAUSED"), 1],
+    [refusal("RATE_LIMITED"), 1],
+    [refusal("INVALID", { permitsMismatch: { current: 2 } }), 0],
+  ] as const) {
+    for (const finished of [false, true]) {
+      warn.mock.resetCalls();
+      const world = new World("dlm://a");
+      world.script = ({ method, at }) => {
+        if (at < 100_000 && method !== "Info") return reply;
+        if (method === "Get") return finished ? holder("x+run:3600s/1", 3600) : free;
+        return finished && ["TryLock", "Acquire"].includes(method) ? refusal("HELD") : undefined;
+      };
+      const result = world.watch(world.client.takeover("k", hour, () => "ran"));
+      await world.clock.runTo(200_000);
+      assert.deepEqual([result.value ?? nameOf(result.error), warn.mock.callCount()], [finished ? "HeldError" : "ran", warnings]);
+    }
+  }
+});
+
+test("other locks only delay the run", async (t) => {
+  t.mock.timers.enable({ apis: ["setTimeout", "Date"] });
+  for (const options of [{}, { label: "x+once/y" }, { shared: true }, { permits: 2 }]) {
+    const client = new FakeClient();
+    const outcomes: unknown[] = [];
+    await client.withLock("k", options, async () => {
+      for (let i = 0; i < 2; i++) void client.takeover("k", hour, () => "ran").catch(nameOf).then((outcome) => outcomes.push(outcome));
+      await setImmediate();
+      if (!options.permits) client.lock("k", options).catch(() => undefined); // the key is never free
+    });
+    for (let polls = 0; polls < 3; polls++) {
+      t.mock.timers.tick(1000);
+      await setImmediate();
+    }
+    assert.deepEqual(outcomes, ["ran", "HeldError"]);
+    assert.equal((await client.get("k")).waiters.length, options.permits ? 0 : 1);
+    await client.close();
+  }
+});
+
+test("a run under once has its role", async () => {
+  assert.match(await new FakeClient().once("k", { minHoldMs: 1, label: "me" }, ({ owner }) => owner), /^me\+once\//);
 });
 
 test("a grant after the cutoff is given back", async () => {

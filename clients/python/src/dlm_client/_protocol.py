@@ -43,6 +43,10 @@ class NodeUnavailableError(errors.UnavailableError):
     """A daemon responded that it cannot serve the request now."""
 
 
+class PermitsError(errors.InvalidError):
+    """The key is in use with another number of permits."""
+
+
 class StillHeldError(errors.HeldError):
     """The key is held. A waiter keeps its `position` in the queue if it calls again within `resume_within`."""
 
@@ -236,6 +240,8 @@ def _error(detail: Body, header: float = 0) -> errors.DlmError:
         return errors.LostError(message, reason="taken" if lost.get("reason") == "taken" else "gone")
     if reason == "REASON_RATE_LIMITED":
         return _busy(message, retry_after)
+    if "permitsMismatch" in detail:
+        return PermitsError(message)
     if reason in _REFUSALS:
         return _REFUSALS[reason](message)
     return NodeUnavailableError(message, _field(detail, "notApplied", False), retry_after)

@@ -6,7 +6,9 @@ from typing import Literal
 from ._protocol import MAX_LABEL, Holder
 
 POOL = "+pool"
+ONCE = "+once"
 
+_ONCE = re.compile(r"\+once/[^/]*\Z")
 _RUNNER = re.compile(r"\+(?:run|takeover):([0-9]{1,9})s/[^/]*\Z")
 
 
@@ -24,11 +26,11 @@ def runner_role(window: int, took_over: bool) -> str:
     return f"+{'takeover' if took_over else 'run'}:{window}s"
 
 
-def tick_state(holder: Holder) -> Literal["claimed", "running", "finished"]:
-    """Return what the holder of a tick's key is doing. One without a runner's role, as under `once`, has claimed it."""
+def tick_state(holder: Holder) -> Literal["blocked", "claimed", "running", "finished"]:
+    """Return what the holder of a tick's key is doing. A run under `once` claims it, and a plain lock blocks it."""
     role = _RUNNER.search(holder.owner)
     if not role:
-        return "claimed"
+        return "claimed" if _ONCE.search(holder.owner) else "blocked"
     # A renewal that reaches the store after the mark can replace its TTL, but does not shorten the lease.
     marked = holder.ttl >= int(role[1]) or holder.remaining > holder.ttl + 1
     return "finished" if marked else "running"

@@ -1,6 +1,8 @@
 """Becomes the runner of a tick, or stands by while another host runs it, by the rules of Takeover in the Go package."""
 
+import math
 import random
+import re
 from contextlib import suppress
 from dataclasses import replace
 
@@ -18,20 +20,27 @@ from ._errors import (
 from ._lease import Lease
 from ._loop import Task, loop_time, sleep, wait
 from ._nodes import ClusterPin
-from ._protocol import TTL_CHECK, Claim, Holder
+from ._protocol import TTL_CHECK, Claim, KeyInfo, PermitsError
+from ._threads import warn
 
 _POLL = 1.0  # the longest pause between a standby's requests
+_WRONG_TLS = re.compile(r"CERTIFICATE_|WRONG_VERSION_NUMBER|UNKNOWN_CA|write dlms://")
+
+
+def _poll_pause() -> float:
+    return _POLL * (1 - random.random() / 2)
 
 
 class Standby:
-    """It polls instead of waiting in the key's queue: a finished run keeps the key, and no waiter is told of that."""
+    """It polls the key, because a finished run keeps it, and no waiter is told of that."""
 
     def __init__(self, attempts: Attempts, pin: ClusterPin, tick: Claim, began: float) -> None:
         self._attempts, self._pin, self._tick = attempts, pin, tick
         # A run that finishes after `began` keeps its key for a window from then. So a key that is free before the
         # cutoff has no finished run that this standby failed to see. The rest is the drift margin.
         self._cutoff = began + tick.window - (tick.window / 100 + 0.001)
-        self._saw_runner = False
+        self._saw_holder = self._saw_runner = False
+        self._warned = False  # of the current outage
         self._last_error: DlmError | None = None  # why the latest poll did not get the lock
 
     async def run(self) -> Lease:
@@ -50,49 +59,84 @@ class Standby:
         return granted
 
     async def _poll_until_granted(self) -> Lease:
-        try:
-            return await self._try()
-        except HeldError as held:
-            self._last_error = held
-        while True:
-            pause = _POLL * (1 - random.random() / 2)
-            outcome = await self._poll()
-            if isinstance(outcome, Lease):
-                return outcome
-            if outcome:
-                self._stand_by(outcome)
-                pause = min(pause, outcome.remaining + 0.001) if outcome.remaining > 0 else pause
+        granted = await self._request()
+        while not granted:
+            granted = await self._poll()
+        return granted
+
+    async def _poll(self) -> Lease | None:
+        """Read the key, and request it unless a run holds it. Pause if that gives no lease."""
+        pause, granted = _poll_pause(), None
+        if info := await self._read():
+            if not info.holders:
+                granted = await self._request()
+            # A semaphore's queue admits no plain lock.
+            elif roles.tick_state(info.holders[0]) == "blocked" and info.permits <= 1:
+                granted = await self._queue()
+            elif info.holders[0].remaining > 0:
+                pause = min(pause, info.holders[0].remaining + 0.001)
+        if not granted:
             await sleep(pause)
+        return granted
 
-    async def _poll(self) -> Lease | Holder | None:
-        """Return the key's holder, or the lease if the key was free, or None after a failure that can pass."""
+    async def _read(self) -> KeyInfo | None:
+        """Return the key's state, or None after a failure that can pass. Raise HeldError to skip the tick."""
+        key = self._tick.key
         try:
-            info = await self._attempts.locks.get(self._tick.key, self._pin.verify)
-            return info.holders[0] if info.holders else await self._try()
-        except (HeldError, UnavailableError, LimitError) as error:
-            self._last_error = error
-        except (UnauthenticatedError, PermissionDeniedError) as error:
-            if not self._saw_runner:  # they fail a new call at once, but do not end a wait
-                raise
-            self._last_error = error
-        return None
+            info = await self._attempts.locks.get(key, self._pin.verify)
+        except DlmError as error:
+            self._after_failure(error)
+            return None
+        for holder in info.holders:
+            state = roles.tick_state(holder)
+            message = f"skipped {key!r}: it is held by {holder.owner!r}, and the tick is {state}"
+            self._last_error = HeldError(message, key, holder.owner, max(holder.remaining, 0))
+            self._saw_holder = True
+            if state == "blocked":
+                continue
+            if state != "running":
+                raise self._last_error
+            self._saw_runner, self._warned = True, False
+        return info
 
-    def _stand_by(self, holder: Holder) -> None:
-        """Raise HeldError unless the holder is a runner that has not finished."""
-        key, state = self._tick.key, roles.tick_state(holder)
-        message = f"skipped {key!r}: it is held by {holder.owner!r}, and the tick is {state}"
-        self._last_error = HeldError(message, key, holder.owner, max(holder.remaining, 0))
-        if state != "running":
-            raise self._last_error
-        self._saw_runner = True
+    async def _queue(self) -> Lease | None:
+        """Wait in the key's queue, because other locks may follow each other without leaving the key free.
 
-    async def _try(self) -> Lease:
+        Keep reading the key, in case a host further ahead runs the tick.
+        """
+        request = Task(self._request(math.inf))
+        try:
+            while not await wait([request], _poll_pause()):
+                await self._read()
+            return request.result()
+        finally:
+            request.cancel()
+
+    async def _request(self, patience: float = 0) -> Lease | None:
+        """Return the tick's lease, or None after a failure that can pass."""
         label = roles.with_role(self._tick.label, roles.runner_role(self._tick.window, self._saw_runner))
+        lease = self._attempts.add(replace(self._tick, label=label, wait=patience, window=0))
         try:
-            return await self._attempts.acquire(self._attempts.add(replace(self._tick, label=label, window=0)))
-        except DlmError:
+            return await self._attempts.acquire(lease, loop_time() + patience)
+        except DlmError as error:
             await self._attempts.discard()  # the store may have granted a request that got no response
-            raise
+            self._after_failure(error)
+            return None
+
+    def _after_failure(self, error: DlmError) -> None:
+        """Record a failed request, and warn once of an outage. Raise the error if retrying cannot cure it."""
+        if not self._can_pass(error):
+            raise error
+        self._last_error = error
+        if not self._warned and not isinstance(error, HeldError | PermitsError):
+            self._warned = True
+            warn("cannot use the daemon for %r; retrying until the window ends: %s", self._tick.key, error)
+
+    def _can_pass(self, error: DlmError) -> bool:
+        wrong_tls = isinstance(error, UnavailableError) and _WRONG_TLS.search(str(error))
+        if wrong_tls or isinstance(error, UnauthenticatedError | PermissionDeniedError):
+            return self._saw_holder  # they fail a new call, but do not end a wait
+        return isinstance(error, HeldError | PermitsError | UnavailableError | LimitError)
 
     async def _check_window(self, granted: Lease) -> None:
         """Fail if the daemon refuses the window as a TTL. No run could be marked, and every host would run the job.
