@@ -13,6 +13,9 @@ export class InvalidError extends DlmError {
   override name = "InvalidError";
 }
 
+/** The key is in use with another number of permits. Users see it as an InvalidError. */
+export class PermitsError extends InvalidError {}
+
 /** The key is held or has waiters, and the wait is over. */
 export class HeldError extends DlmError {
   override name = "HeldError";

@@ -2,7 +2,7 @@ import { onAbort } from "./async.js";
 import type { Backend } from "./backend.js";
 import { byteOrder, type Claim, type Defaults } from "./claim.js";
 import type { Clock } from "./clock.js";
-import { HeldError, InvalidError, type LossReason, type LostError } from "./errors.js";
+import { HeldError, type LossReason, type LostError, PermitsError } from "./errors.js";
 import { Grant } from "./grant.js";
 import { serializable } from "./json.js";
 import { defaultTtlMs, processLabel } from "./settings.js";
@@ -59,7 +59,7 @@ export class Memory implements Backend {
     const { key, permits } = claim;
     const entry = this.#entries.get(key) ?? { key, permits, holders: [], waiters: [] };
     if (entry.permits !== permits)
-      throw new InvalidError(`permits is ${permits}, but ${JSON.stringify(key)} is in use with ${entry.permits}`);
+      throw new PermitsError(`permits is ${permits}, but ${JSON.stringify(key)} is in use with ${entry.permits}`);
     this.#entries.set(key, entry);
     const party = { claim, owner: `${claim.label || "anonymous"}/${++this.#lastOwner}`, since: clock.now() };
     if (entry.waiters.length === 0 && fits(entry, claim)) return this.#grant(entry, party);

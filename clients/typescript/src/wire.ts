@@ -6,6 +6,7 @@ import {
   InvalidError,
   LostError,
   PermissionDeniedError,
+  PermitsError,
   QuotaExceededError,
   RateLimitedError,
   UnauthenticatedError,
@@ -145,7 +146,7 @@ function decodeError(detail: Message, request: Message, headerMs = 0): Failure {
         "final",
       );
     case "REASON_INVALID":
-      return new Failure(new InvalidError(why), "final");
+      return new Failure(detail.permitsMismatch ? new PermitsError(why) : new InvalidError(why), "final");
     case "REASON_UNSUPPORTED":
       return new Failure(new UnsupportedError(why), "final");
     case "REASON_UNAUTHENTICATED":

@@ -17,6 +17,7 @@ from ._errors import InvalidError, LostError
 from ._http import Http
 from ._lease import Lease, first_loss, now
 from ._protocol import MAX_TTL, TTL_CHECK, Claim, check_seconds, check_text, covering_ttl
+from ._roles import ONCE, with_role
 from ._runner import Job, Runner
 
 F = TypeVar("F", bound=Callable[..., object])
@@ -53,7 +54,8 @@ class BaseClient:
 
     def _tick(self, key: str, min_hold: float, label: str) -> Claim:
         check_seconds("min_hold", min_hold, 0.001, MAX_TTL // 2)
-        return replace(self._claim(key, covering_ttl(min_hold), 0, False, 1, label), min_hold=min_hold)
+        claim = self._claim(key, covering_ttl(min_hold), 0, False, 1, label)
+        return replace(claim, label=with_role(claim.label, ONCE), min_hold=min_hold)
 
     def _takeover(self, key: str, window: float, ttl: float | None, retry_failed: bool, label: str) -> Claim:
         check_text("key", key, 1, 512 - len(TTL_CHECK))

@@ -96,7 +96,8 @@ class Memory:
         self._expire(key)
         state = self._keys.setdefault(key, _Key(body["permits"]))
         if state.permits != body["permits"]:
-            raise _RefusalError("INVALID", f"permits is {body['permits']}, but {key!r} has {state.permits}", {})
+            why = f"permits is {body['permits']}, but {key!r} has {state.permits}"
+            raise _RefusalError("INVALID", why, {"permitsMismatch": {}})
         entry = state.entries.setdefault(owner, _Entry(body["mode"], loop_time()))
         while not entry.token and not (owner in state.entries and state.admits(owner)):
             if loop_time() >= end:
