@@ -40,7 +40,7 @@
 //   - [LeaderElection]: one leader among several nodes.
 //   - [Once]: one run of each tick of a scheduled job.
 //   - [Takeover]: the same, with standbys that repeat a run whose node dies.
-//   - [AcquireAny]: any one item of a pool.
+//   - [AcquireAny], [AcquireItems]: any one item of a pool, or several.
 //   - [ShardGroup]: a fixed number of shards, divided among changing members.
 //
 // # Releasing

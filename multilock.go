@@ -15,8 +15,8 @@ import (
 const MaxMultiKeys = 64
 
 // MultiLock is a set of locks that are acquired and released together. It is held
-// while all of them are. [AcquireMulti] and [TryMulti] return one. It is safe for
-// concurrent use.
+// while all of them are. [AcquireMulti], [TryMulti] and [AcquireItems] return one. It
+// is safe for concurrent use.
 //
 // Always call Release, even after a loss. Losing one key ends the MultiLock, but the
 // other keys stay locked and renewed until Release, so that they remain protected
@@ -247,6 +247,10 @@ func (l *MultiLock) Keys() []string {
 	}
 	return keys
 }
+
+// Locks returns the individual locks, in the order of [MultiLock.Keys]. Do not release
+// them one by one; use [MultiLock.Release].
+func (l *MultiLock) Locks() []*Lock { return slices.Clone(l.locks) }
 
 // Token returns the fencing token of a key, or 0 if the key is not part of l. Tokens
 // of different keys are not comparable.

@@ -5,63 +5,103 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/go-dlm/dlm/internal/sharing"
 )
 
-const (
-	// maxPoolItems bounds the requests and the tickets of one call of AcquireAny.
-	maxPoolItems = 256
-	// poolTurnTTL is how long a caller that dies at the front of a pool's queue blocks it.
-	poolTurnTTL = 10 * time.Second
-)
+// maxPoolItems bounds the requests and the tickets of one call.
+const maxPoolItems = 256
 
 // AcquireAny acquires any one of a pool's items, such as a GPU or a test account, and
-// returns which. It takes the first free item of the list. If all are held, it waits
-// until ctx ends, and callers are served in order of arrival. It works on every store.
+// returns which. It takes the first free item of the list, or any free one if it
+// competes with other callers. If all are held, it waits until ctx ends. It works on
+// every store.
+//
+// The list has 1 to 256 distinct items, and a call can make a few requests for each.
+// Callers that list the same items, in any order, are served in order of arrival. A
+// waiter does not keep anyone from an item that is not on its own list.
 //
 // An item is an ordinary exclusive lock on the key pool + "/" + item, with its own
-// fencing tokens. Holding that key takes the item out of service. The pool's own key is
-// its queue, and must not be used for anything else.
-//
-// The list has 1 to 256 distinct items, and a call can make a request for each. If the
-// order does not matter, shuffle a long list. Give all callers the same items: others
-// are safe, but a caller that waits at the front also delays those whose items are free.
+// fencing tokens. Holding that key takes the item out of service. The pool's own key and
+// the keys pool + "/queue-" + hash are queues, and must not be used for anything else.
 //
 // The TTL, opts and the errors are those of [Manager.Acquire], except that Shared, Limit
 // and Resize are invalid. With NoWait, the call does not join the queue. It can then
 // overtake waiters in the moment when the next of them moves to the front. An owner
 // (see [WithOwner]) has no effect: each call takes another item, and no deadlock is
-// detected.
+// detected. To hold several items, use [AcquireItems].
 func AcquireAny(
 	ctx context.Context, m OptionsManager, pool string, items []string, ttl time.Duration, opts *AcquireOptions,
 ) (item string, lock *Lock, err error) {
-	p := poolRequest{m: m, name: pool, items: items, ttl: ttl}
-	if opts != nil {
-		p.opts = *opts
-	}
-	if err := p.validate(ctx); err != nil {
+	p := poolRequest{m: m, name: pool, items: items, count: 1, ttl: ttl}
+	if err := p.run(ctx, opts); err != nil {
 		return "", nil, err
 	}
-	ctx, cancel := p.opts.limitWait(WithOwner(ctx, ""))
-	defer cancel()
-	i, lock, err := p.acquire(ctx)
-	if err != nil {
-		return "", nil, err
-	}
-	return items[i], lock, nil
+	item = p.heldItems()[0]
+	return item, p.held[item], nil
 }
 
-// poolRequest is one call of AcquireAny. Its methods identify an item by its index.
+// AcquireItems is like [AcquireAny], but acquires count items or none. It returns them
+// in the order of the list. The count is at most [MaxMultiKeys]. An item's token is
+// lock.Token(pool + "/" + item), and the loss of any item ends the lock.
+//
+// Callers that take all their items in one call neither deadlock nor starve, however
+// their lists overlap. While a call waits, it keeps the items that it already has, and
+// yields them only to an earlier call for several items. MaxHold counts from the grant
+// of each item. Unless count is 1 or NoWait is set, m must allow GetLock.
+func AcquireItems(
+	ctx context.Context, m OptionsManager, pool string, items []string, count int, ttl time.Duration, opts *AcquireOptions,
+) (taken []string, lock *MultiLock, err error) {
+	p := poolRequest{m: m, name: pool, items: items, count: count, ttl: ttl}
+	if err := p.run(ctx, opts); err != nil {
+		return nil, nil, err
+	}
+	lock = p.multiLock()
+	if err := lock.freshen(ctx, ttl); err != nil {
+		return nil, nil, lock.giveBack(ctx, err)
+	}
+	lock.done = lock.chain(context.Background()).Done()
+	return p.heldItems(), lock, nil
+}
+
+// poolRequest is one call of AcquireAny or AcquireItems; see docs/adr/0029-pools.md.
 type poolRequest struct {
 	m     OptionsManager
 	name  string
 	items []string
+	count int
 	ttl   time.Duration
 	opts  AcquireOptions
+
+	held      map[string]*Lock // by item
+	readable  bool             // a search reads the items before it tries them
+	contended bool             // the call has seen an item in use, or has queued
+}
+
+// run ends with p.count items held, or with none and an error.
+func (p *poolRequest) run(ctx context.Context, opts *AcquireOptions) error {
+	if opts != nil {
+		p.opts = *opts
+	}
+	if err := p.validate(ctx); err != nil {
+		return err
+	}
+	ctx, cancel := p.opts.limitWait(WithOwner(ctx, ""))
+	defer cancel()
+	p.held = make(map[string]*Lock, p.count)
+	err := p.acquire(ctx)
+	if err == nil {
+		return nil
+	}
+	// A caller often gets its turn just as its wait ends, because the one before it has
+	// given up. Its requests for the items then fail without a refusal.
+	if p.contended && ctx.Err() != nil && interrupted(err) && !errors.Is(err, ErrHeld) {
+		err = fmt.Errorf("%w; %w", err, p.conflict())
+	}
+	return p.multiLock().giveBack(ctx, err)
 }
 
 func (p *poolRequest) validate(ctx context.Context) error {
@@ -90,89 +130,74 @@ func (p *poolRequest) validate(ctx context.Context) error {
 			return err
 		}
 	}
+	if most := min(len(p.items), MaxMultiKeys); p.count < 1 || p.count > most {
+		return invalidf("the count is %d, must be between 1 and %d for a list of %d items", p.count, most, len(p.items))
+	}
 	props := p.m.Properties()
 	_, err := p.opts.request(p.name, p.ttl, &props)
 	return err
 }
 
-func (p *poolRequest) acquire(ctx context.Context) (int, *Lock, error) {
+func (p *poolRequest) acquire(ctx context.Context) error {
+	search := poolSearch{items: p.items, batch: poolBatchGrowth}
 	if p.opts.NoWait {
-		// Concurrent tries would find the pool's key held by each other, although items are free.
-		return p.tryEach(ctx)
+		if done, err := p.takeFree(ctx, search); done || err != nil {
+			return err
+		}
+		return p.conflict()
 	}
-	turn, err := p.awaitTurn(ctx)
+	queue := sharing.QueueKey(p.name, p.items)
+	waiting, err := p.m.GetLock(ctx, queue)
+	if p.count > 1 && permanent(err) {
+		return fmt.Errorf("a wait for several items must read the pool's keys: %w", err)
+	}
 	if err != nil {
-		return 0, nil, err
+		return p.takeInTurn(ctx, queue) // others may be waiting
 	}
-	// The turn only orders the callers, so neither its loss nor a failed release matters.
-	defer func() { _ = joinRelease(ctx, p.m, turn, nil) }()
-	i, lock, err := p.tryEach(ctx)
-	if errors.Is(err, ErrHeld) {
-		i, lock, err = p.awaitFirst(ctx)
+	p.readable = true
+	search.leave = sharing.Demand(waiting)
+	if search.leave > 0 {
+		p.contended = true
+		search.batch = len(p.items) // the pool is probably full, and the caller has no place in the queue yet
 	}
-	// A caller often gets its turn just as its wait ends, because the one before it has
-	// given up. Its requests for the items then fail without a refusal.
-	if ctx.Err() != nil && interrupted(err) && !errors.Is(err, ErrHeld) {
-		err = fmt.Errorf("%w; %w", err, p.conflict())
+	if done, err := p.takeFree(ctx, search); done || err != nil {
+		return err
 	}
-	return i, lock, err
+	return p.takeInTurn(ctx, queue)
 }
 
 func (p *poolRequest) conflict() error {
+	if p.count > 1 {
+		return &LockConflictError{Key: p.name, Reason: fmt.Sprintf("fewer than %d items of the pool are free", p.count)}
+	}
 	return &LockConflictError{Key: p.name, Reason: "no item of the pool is free"}
 }
 
-// awaitTurn waits until the caller is at the front of the pool's queue.
-func (p *poolRequest) awaitTurn(ctx context.Context) (*Lock, error) {
-	opts := &AcquireOptions{Label: p.opts.Label, role: sharing.PoolRole}
-	turn, err := p.m.Acquire(ctx, p.name, min(p.ttl, poolTurnTTL), opts)
-	if p.ttl > poolTurnTTL && permanent(err) {
-		// A policy or the manager's renewal interval may rule out the short TTL.
-		return p.m.Acquire(ctx, p.name, p.ttl, opts)
-	}
-	return turn, err
-}
-
-func (p *poolRequest) acquireItem(ctx context.Context, i int, noWait bool) (*Lock, error) {
+func (p *poolRequest) acquireItem(ctx context.Context, item, rank string, noWait bool) (*Lock, error) {
 	opts := p.opts
-	opts.NoWait, opts.MaxWait, opts.role = noWait, 0, sharing.ItemRole(p.items[i])
-	return p.m.Acquire(ctx, sharing.ItemKey(p.name, p.items[i]), p.ttl, &opts)
+	opts.NoWait = noWait
+	opts.MaxWait = 0
+	opts.role = rank + sharing.ItemRole(item)
+	return p.m.Acquire(ctx, sharing.ItemKey(p.name, item), p.ttl, &opts)
 }
 
-// tryEach takes the first item that is free.
-func (p *poolRequest) tryEach(ctx context.Context) (int, *Lock, error) {
-	for i := range p.items {
-		lock, err := p.acquireItem(ctx, i, true)
-		if !errors.Is(err, ErrHeld) {
-			return i, lock, err
-		}
-	}
-	return 0, nil, p.conflict()
+// heldItems returns the items that the call has, in the order of the list.
+func (p *poolRequest) heldItems() []string {
+	return slices.DeleteFunc(slices.Clone(p.items), func(item string) bool { return p.held[item] == nil })
 }
 
-// awaitFirst waits for all items at once, until one is granted or one wait fails. It
-// returns when the other requests have been withdrawn.
-func (p *poolRequest) awaitFirst(ctx context.Context) (int, *Lock, error) {
-	waitCtx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	locks := make([]*Lock, len(p.items))
-	errs := make(chan error, len(p.items))
-	var waits sync.WaitGroup
-	for i := range p.items {
-		waits.Go(func() {
-			lock, err := p.acquireItem(waitCtx, i, false)
-			locks[i] = lock
-			errs <- err
-			cancel()
-		})
+// multiLock combines the locks that the call has.
+func (p *poolRequest) multiLock() *MultiLock {
+	byKey := func(a, b *Lock) int { return cmp.Compare(a.Key, b.Key) }
+	return &MultiLock{m: p.m, locks: slices.SortedFunc(maps.Values(p.held), byKey)}
+}
+
+// release gives held items back. The manager retries a release that fails.
+func (p *poolRequest) release(ctx context.Context, items []string) {
+	var locks []*Lock
+	for _, item := range items {
+		locks = append(locks, p.held[item])
+		delete(p.held, item)
 	}
-	waits.Wait()
-	first := slices.IndexFunc(locks, func(l *Lock) bool { return l != nil })
-	if first < 0 {
-		return 0, nil, <-errs // the later errors only report the cancellation
-	}
-	// Several items can become free at once. The manager retries a release that fails.
-	spares := slices.DeleteFunc(locks[first+1:], func(l *Lock) bool { return l == nil })
-	_ = releaseEach(spares, func(l *Lock) error { return joinRelease(ctx, p.m, l, nil) })
-	return first, locks[first], nil
+	_ = releaseEach(locks, func(l *Lock) error { return joinRelease(ctx, p.m, l, nil) })
 }

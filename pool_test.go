@@ -13,14 +13,19 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/driver/drivertest"
 	"github.com/go-dlm/dlm/internal/longtest"
+	"github.com/go-dlm/dlm/internal/sharing"
 	"github.com/go-dlm/dlm/memlock"
 )
 
 const itemTTL = 30 * time.Second
 
-var gpus = []string{"0", "1", "2"}
+var (
+	gpus     = []string{"0", "1", "2"}
+	gpuQueue = sharing.QueueKey("gpus", gpus)
+)
 
 // itemCall is a call of AcquireAny. Read its fields once done is closed.
 type itemCall struct {
@@ -116,12 +121,16 @@ func TestPoolServesInOrder(t *testing.T) {
 		store := memlock.NewStore()
 		c := open(t, store, nil)
 		held := fillPool(t, c)
+		try := startAny(dlm.WithOwner(t.Context(), "one owner"), c, &dlm.AcquireOptions{NoWait: true})
+		if !errors.Is(try.err, dlm.ErrHeld) {
+			t.Fatalf("the owner of all items got %q, %v", try.item, try.err)
+		}
 		var calls []*itemCall
 		for range 3 {
 			calls = append(calls, startAny(t.Context(), open(t, store, nil), nil))
 		}
 		// Only the first caller waits for the items, so the tickets do not grow with callers times items.
-		wantInUse(t, c, "gpus waiter waiter", "gpus/0 waiter", "gpus/1 waiter", "gpus/2 waiter")
+		wantInUse(t, c, "gpus/0 waiter", "gpus/1 waiter", "gpus/2 waiter", gpuQueue+" waiter waiter")
 		for i, item := range []int{2, 0, 1} {
 			time.Sleep(3 * itemTTL)
 			if err := held[item].Release(t.Context()); err != nil {
@@ -141,7 +150,7 @@ type slowReturns struct{ dlm.OptionsManager }
 
 func (m slowReturns) Acquire(ctx context.Context, key string, ttl time.Duration, opts *dlm.AcquireOptions) (*dlm.Lock, error) {
 	lock, err := m.OptionsManager.Acquire(ctx, key, ttl, opts)
-	if key != "gpus" && !opts.NoWait {
+	if key != gpuQueue && !opts.NoWait {
 		time.Sleep(time.Second)
 	}
 	return lock, err
@@ -186,7 +195,7 @@ func TestPoolWaitLimits(t *testing.T) {
 		if call := startAny(t.Context(), c, try); !isDone(call.done) || !errors.Is(call.err, dlm.ErrHeld) {
 			t.Errorf("a try of a full pool returned %v", call.err)
 		}
-		c.lock(t, "gpus", itemTTL) // as another caller does while it picks an item
+		c.lock(t, gpuQueue, itemTTL) // as another caller does while it picks an item
 		if err := held[1].Release(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -194,26 +203,85 @@ func TestPoolWaitLimits(t *testing.T) {
 	})
 }
 
-// A caller that dies at the front blocks the pool for 10s, not for the items' TTL.
+// A caller that dies at the front delays the next by 10s, or by three quarters of the liveness
+// window if that is longer. The window of Redis and PostgreSQL is 20s.
 func TestPoolAfterCrashAtTheFront(t *testing.T) {
 	t.Parallel()
+	for window, want := range map[time.Duration]time.Duration{10 * time.Second: 10 * time.Second, 20 * time.Second: 15 * time.Second} {
+		bubble(t, func(t *testing.T) {
+			store := memlock.NewStore()
+			withWindow := func(driver.Backend) driver.Backend {
+				b, err := memlock.New(store, &memlock.Options{LivenessWindow: window})
+				if err != nil {
+					t.Fatal(err)
+				}
+				return b
+			}
+			c, dead := openVia(t, store, nil, withWindow), openVia(t, store, nil, withWindow)
+			held, began := fillPool(t, c), time.Now()
+			ctx, cancel := context.WithCancel(t.Context())
+			front, behind := startAny(ctx, dead, nil), startAny(t.Context(), c, nil)
+			heal := dead.Sever()
+			releaseItems(t, held[0])
+			item, _, err := dlm.AcquireAny(ctx, c, "gpus", []string{"0", "3"}, itemTTL, nil)
+			if err != nil || item != "3" || time.Since(began) != 0 {
+				t.Errorf("a caller with another list got %q, %v after %v", item, err, time.Since(began))
+			}
+			<-behind.done
+			if took := behind.want(t, "0").AcquiredAt.Sub(began); took < want || took > want+5*time.Millisecond {
+				t.Errorf("the next caller got its item after %v, want %v", took, want) // a waiter adds up to 5ms of jitter
+			}
+			cancel()
+			heal()
+			<-front.done
+		})
+	}
+}
+
+// While the caller at the front is paused, newcomers take only the items that it does not need.
+func TestPoolNewcomerLeavesItemsForWaiters(t *testing.T) {
+	t.Parallel()
 	bubble(t, func(t *testing.T) {
-		store := memlock.NewStore()
-		c, dead := open(t, store, nil), open(t, store, nil)
-		held, began := fillPool(t, c), time.Now()
-		ctx, cancel := context.WithCancel(t.Context())
-		front, behind := startAny(ctx, dead, nil), startAny(t.Context(), c, nil)
-		heal := dead.Sever()
-		if err := held[0].Release(t.Context()); err != nil {
+		c := open(t, memlock.NewStore(), nil)
+		front, err := c.Acquire(t.Context(), gpuQueue, itemTTL, &dlm.AcquireOptions{Label: "paused" + sharing.QueueRole(2)})
+		if err != nil {
 			t.Fatal(err)
 		}
-		<-behind.done
-		if took := behind.want(t, "0").AcquiredAt.Sub(began); took < 10*time.Second || took > 10*time.Second+5*time.Millisecond {
-			t.Errorf("the next caller got its item after %v", took) // a waiter adds up to 5ms of jitter
-		}
-		cancel()
-		heal()
-		<-front.done
+		startAny(t.Context(), c, nil).want(t, "0")
+		call := startAny(t.Context(), c, nil)
+		wantInUse(t, c, "gpus/0", gpuQueue+" waiter")
+		releaseItems(t, front)
+		call.want(t, "1")
+	})
+}
+
+// restricted refuses to read the keys with one prefix, and to lock those with another.
+type restricted struct {
+	dlm.OptionsManager
+	noRead, noLock string
+}
+
+func (m restricted) GetLock(ctx context.Context, key string) (*dlm.LockInfo, error) {
+	if strings.HasPrefix(key, m.noRead) {
+		return nil, dlm.ErrInvalid
+	}
+	return m.OptionsManager.GetLock(ctx, key)
+}
+
+func (m restricted) Acquire(ctx context.Context, key string, ttl time.Duration, opts *dlm.AcquireOptions) (*dlm.Lock, error) {
+	if strings.HasPrefix(key, m.noLock) {
+		return nil, dlm.ErrInvalid
+	}
+	return m.OptionsManager.Acquire(ctx, key, ttl, opts)
+}
+
+// A caller of one item needs neither reads nor the queue's key.
+func TestPoolUnderAPolicy(t *testing.T) {
+	t.Parallel()
+	bubble(t, func(t *testing.T) {
+		c := open(t, memlock.NewStore(), nil)
+		startAny(t.Context(), restricted{c, "gpus", "none"}, nil).want(t, "0")
+		startAny(t.Context(), restricted{c, gpuQueue, gpuQueue}, nil).want(t, "1")
 	})
 }
 

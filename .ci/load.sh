@@ -19,6 +19,7 @@ load_tests=(
 	'./tests/kubelock   ^TestKubernetes$/^Crowd$'
 	'./tests/raftlock   ^TestChaos$'
 	'./tests/raftlock   ^TestOperator$'
+	'./tests/redislock  ^TestPoolCrowdOnDistantRedis$'
 )
 
 # needs_idle_machine prints a pattern for go test -skip: the load tests and the fault table.

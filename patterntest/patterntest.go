@@ -30,10 +30,11 @@ var backendCases = []string{
 	"Exclusion", "WaitingWriterIsNotPassed", "Downgrade",
 	"HeldAsOne", "AllOrNothing", "AnyOrder", "MultiLock/NothingIsSeenOfARefusal",
 	"AWaiterIsNoticed", "SharesFollowTheMembers", "AnotherSizeIsRefused",
+	"FailingShardsMove", "AnIdleMembersShareIsTaken", "NamedShardsFollowTheList",
 	"OneLeaderAfterAnother",
 	"OneRunPerTick",
 	"StandbyFinishesTheTick", "OnlyARunFinishesTheTick",
-	"EachItemHasOneHolder", "CallersInOrder",
+	"EachItemHasOneHolder", "CallersInOrder", "WaiterDelaysOnlyItsItems", "SeveralItems",
 }
 
 // includes reports whether the case with this name runs.

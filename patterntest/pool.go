@@ -7,11 +7,14 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/internal/sharing"
 )
 
 var poolCases = []testCase{
 	{"EachItemHasOneHolder", eachItemHasOneHolder},
 	{"CallersInOrder", poolCallersInOrder},
+	{"WaiterDelaysOnlyItsItems", waiterDelaysOnlyItsItems},
+	{"SeveralItems", severalItems},
 }
 
 func pools(t *testing.T, cfg *Config) { runCases(t, cfg, poolCases) }
@@ -66,7 +69,7 @@ func eachItemHasOneHolder(s *stage) {
 	}
 	done.Wait()
 	s.unsure = !s.virtual // AcquireAny does not report a withdrawal that continues in the background
-	s.free(s.open(nil), "pool", "pool/a", "pool/b")
+	s.free(s.open(nil), sharing.QueueKey("pool", []string{"a", "b"}), "pool/a", "pool/b")
 }
 
 // poolCallersInOrder checks that waiters get the items in order of arrival, whichever
@@ -83,7 +86,7 @@ func poolCallersInOrder(s *stage) {
 
 	front, behind := s.open(nil), s.open(nil)
 	first := s.wait(front, anyOf(front, nil, items...))
-	second := s.wait(behind, anyOf(behind, nil, items...))
+	second := s.wait(behind, anyOf(behind, nil, "c", "b", "a"))
 	s.release(last)
 	if l := await(s, "the first waiter", first); l.Key != "pool/c" {
 		s.Errorf("the first waiter got %q, want pool/c", l.Key)
@@ -94,4 +97,44 @@ func poolCallersInOrder(s *stage) {
 	if l := await(s, "the second waiter", second); l.Key != "pool/a" {
 		s.Errorf("the second waiter got %q, want pool/a", l.Key)
 	}
+}
+
+// waiterDelaysOnlyItsItems has callers with disjoint and overlapping lists pass a waiter.
+func waiterDelaysOnlyItsItems(s *stage) {
+	c, other := s.open(nil), s.open(nil)
+	a := s.take(anyOf(c, nil, "a"))
+	first := s.wait(other, anyOf(other, nil, "a"))
+	b := s.take(anyOf(c, nil, "b", "c"))
+	s.take(anyOf(c, nil, "a", "c"))
+	second := s.wait(c, anyOf(c, nil, "a", "b"))
+	s.release(b)
+	await(s, "the waiter for a or b", second)
+	s.release(a)
+	await(s, "the waiter for a", first)
+}
+
+// severalItems checks that a caller which has one of its two items yields it to an earlier
+// caller, and then gets both.
+func severalItems(s *stage) {
+	c, rival := s.open(nil), s.open(nil)
+	b := s.take(anyOf(rival, nil, "b"))
+	both := queue(s, c, func(ctx context.Context) (*dlm.MultiLock, error) {
+		_, lock, err := dlm.AcquireItems(ctx, c.OptionsManager, "pool", []string{"a", "b"}, 2, ttl, nil)
+		return lock, err
+	})
+	for c.got.Load() < 2 && s.ctx.Err() == nil { // its turn, and the item a
+		time.Sleep(time.Millisecond)
+	}
+	earlier := &dlm.AcquireOptions{Label: sharing.Rank(time.Unix(1, 0), 0) + sharing.ItemRole("a")}
+	a := s.take(func(ctx context.Context, ttl time.Duration) (*dlm.Lock, error) {
+		return rival.Acquire(ctx, "pool/a", ttl, earlier)
+	})
+	s.release(b)
+	still(s, "the caller of two items", both)
+	s.release(a)
+	lock := await(s, "the caller of two items", both)
+	if lock.Token(a.Key) <= a.Token || lock.Token(b.Key) <= b.Token {
+		s.Errorf("got %v after %v and %v", lock.Locks(), a, b)
+	}
+	s.release(lock)
 }

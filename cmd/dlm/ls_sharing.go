@@ -107,6 +107,9 @@ func (s sharedWork) places() map[string]placeJSON {
 	places := make(map[string]placeJSON)
 	for _, p := range s.pools {
 		places[p.Name] = placeJSON{Pool: p.Name}
+		for _, key := range p.Queues {
+			places[key] = placeJSON{Pool: p.Name}
+		}
 		for _, item := range p.Items {
 			places[item.Key] = placeJSON{Pool: p.Name, Item: item.Name}
 		}

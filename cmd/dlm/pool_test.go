@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"strings"
 	"syscall"
 	"testing"
@@ -57,9 +58,10 @@ func TestAnyOfFullPool(t *testing.T) {
 		message string
 		after   time.Duration
 	}{
-		"-n":       {"no item of the pool k is free (see dlm ls k)", 0},
-		"-w 2m":    {"is free after waiting 2m0s", 2 * time.Minute},
-		"-w 2m -q": {"", 2 * time.Minute},
+		"-n":           {"no item of the pool k is free (see dlm ls k)", 0},
+		"-n --count 2": {"fewer than 2 items of the pool k are free", 0},
+		"-w 2m":        {"is free after waiting 2m0s", 2 * time.Minute},
+		"-w 2m -q":     {"", 2 * time.Minute},
 	} {
 		inVirtualTime(t, func(t *testing.T, h *virtualHost) {
 			acquire(t, h.other, "k/a", nil)
@@ -84,6 +86,69 @@ func TestAnyNestedInAllItems(t *testing.T) {
 	}
 }
 
+func TestAnyNestedWaitWarns(t *testing.T) {
+	t.Parallel()
+	store := newStore(t)
+	other := acquire(t, manager(t, store), "p/b", nil)
+	p := startDLM(t, store, "run", "--any=a", "p", "--", binary(), "run", "--any=b", "p", "true")
+	p.says("can deadlock; take all items in one dlm run, with --count")
+	if err := other.Release(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	p.expect(0)
+}
+
+func TestAnyCountNestedInTooManyItems(t *testing.T) {
+	t.Parallel()
+	code, _, msg := runDLM(t, newStore(t), "run", "--any=a,b", "--count=2", "p", "--", binary(), "run", "--any=b,c", "--count=2", "p", "true")
+	if code != 75 || !isMessage(msg, "deadlock: a needed item") {
+		t.Errorf("exit code %d: %s", code, msg)
+	}
+}
+
+func TestAnyCountEnvironment(t *testing.T) {
+	t.Parallel()
+	store := newStore(t)
+	m := manager(t, store)
+	acquire(t, m, "p/b", nil)
+	const script = `echo started >&2; echo "$DLM_ITEM $DLM_TOKENS $DLM_KEY $DLM_TOKEN" >&2; exec sleep 1000`
+	p := startDLM(t, store, "run", "--any=c,b,a", "--count=2", "p", "sh", "-c", script)
+	p.says("started")
+	list, err := m.ListLocks(t.Context(), "p/", "", 0)
+	if err != nil || len(list) != 3 {
+		t.Fatalf("the store has %v, %v", list, err)
+	}
+	a, c := list[0].Holders[0].Token, list[2].Holders[0].Token
+	p.says(fmt.Sprintf("c,a %d,%d p/c %d", c, a, c))
+	p.signal(syscall.SIGTERM)
+	p.expect(143)
+}
+
+// With all defaults, the command runs through several renewals of items that it got at
+// different times. It stops when either is lost, and the other is released.
+func TestAnyCountItemIsLost(t *testing.T) {
+	for _, key := range []string{"k/a", "k/b"} {
+		inVirtualTime(t, func(t *testing.T, h *virtualHost) {
+			b := acquire(t, h.other, "k/b", nil)
+			h.run("--any a,b --count 2")
+			h.sleepUntil(49 * time.Second)
+			if err := b.Release(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			h.sleepUntil(3 * time.Minute)
+			if _, err := h.other.ForceRelease(t.Context(), key, 0); err != nil {
+				t.Fatal(err)
+			}
+			if code := <-h.code; code != 79 || !strings.Contains(h.stderr.String(), "lost the lock on "+key+" (") {
+				t.Errorf("exit code %d: %s", code, &h.stderr)
+			}
+			if list, err := h.other.ListLocks(t.Context(), "k/", "", 0); err != nil || len(list) > 0 {
+				t.Errorf("the store has %v, %v", list, err)
+			}
+		})
+	}
+}
+
 func TestSharingFlagsAreRefused(t *testing.T) {
 	t.Parallel()
 	env := map[string]string{"DLM_BACKEND": newStore(t)}
@@ -92,6 +157,9 @@ func TestSharingFlagsAreRefused(t *testing.T) {
 		"--takeover 1m --ttl 31s":  "at most half of --takeover",
 		"--takeover 30s --grace 6": "half the TTL",
 		"--retry-failed":           "needs --takeover",
+		"--count 2":                "needs --any",
+		"--any a --count 0":        "must be between 1 and 64",
+		"--any a,b --count 3":      "lists only 2",
 		"--any=":                   "empty item",
 		"--any a,,b":               "empty item",
 		"--shards 0":               "must be between 1 and 16384",

@@ -15,6 +15,7 @@ type sharingOptions struct {
 	takeover    time.Duration
 	retryFailed bool
 	itemLists   []string // the values of --any
+	count       int
 	shardOptions
 }
 
@@ -22,6 +23,7 @@ func (o *sharingOptions) define(f *pflag.FlagSet) {
 	durationVar(f, &o.takeover, "takeover", "", 0, "run on one host; the others stand by this long,\nand take over if it dies")
 	f.BoolVar(&o.retryFailed, "retry-failed", false, "with --takeover, also take over after a failure")
 	f.StringArrayVar(&o.itemLists, "any", nil, "lock any one of these comma-separated `items` of\nthe pool KEY, and set DLM_ITEM")
+	f.IntVar(&o.count, "count", 1, "with --any, lock this many items together")
 	o.defineShards(f)
 }
 
@@ -60,6 +62,12 @@ func (o *runOptions) resolveSharing(a *app) error {
 	switch {
 	case slices.Contains(o.items, ""):
 		return usageError("--any has an empty item; write --any a,b,c")
+	case o.flags.Changed("count") && o.items == nil:
+		return usageError("--count needs --any")
+	case o.count < 1 || o.count > dlm.MaxMultiKeys:
+		return usageError("--count is %d, must be between 1 and %d", o.count, dlm.MaxMultiKeys)
+	case o.items != nil && o.count > len(o.items):
+		return usageError("--count is %d, but --any lists only %d", o.count, len(o.items))
 	case o.flags.Changed("takeover"):
 		return o.resolveTakeover(a)
 	case o.retryFailed:

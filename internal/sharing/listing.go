@@ -11,8 +11,10 @@ import (
 // Pool is a pool as a listing shows it. Its free items are not in the store.
 type Pool struct {
 	Name string
-	// Waiting is the number of callers that have no item yet.
+	// Waiting is the number of callers that do not have all their items yet.
 	Waiting int
+	// Queues are the keys on which they wait.
+	Queues []string
 	// Items are the held items, in the order of the listing.
 	Items []Item
 }
@@ -39,7 +41,9 @@ func Pools(list []driver.KeyInfo) []Pool {
 			mostSlashes[name] = max(mostSlashes[name], strings.Count(info.Key[len(name)+1:], "/"))
 		}
 		if n := countRole(info, "pool"); n > 0 {
-			ensure(pools, info.Key).Waiting = n
+			pool := ensure(pools, poolOfQueue(info.Key))
+			pool.Waiting += n
+			pool.Queues = append(pool.Queues, info.Key)
 		}
 	}
 	for i, info := range list {
@@ -51,9 +55,10 @@ func Pools(list []driver.KeyInfo) []Pool {
 			continue
 		}
 		label, r := parseOwner(info.Holders[0].Owner)
-		if r.name == "pool" { // the queue of another pool, whose name starts with this one's
+		if r.name == "pool" { // a queue
 			continue
 		}
+		label = rankTag.ReplaceAllString(label, "")
 		item := Item{Name: info.Key[len(name)+1:], Key: info.Key, Holder: label, OutOfService: r.name != "item"}
 		pools[name].Items = append(pools[name].Items, item)
 	}
@@ -105,13 +110,20 @@ func countRole(info *driver.KeyInfo, name string) (n int) {
 
 // roles returns the roles of a key's holders and waiters.
 func roles(info *driver.KeyInfo) (all []role) {
-	for _, h := range info.Holders {
-		_, r := parseOwner(h.Owner)
+	for _, owner := range owners(info) {
+		_, r := parseOwner(owner)
 		all = append(all, r)
 	}
+	return all
+}
+
+// owners returns the values of a key's holders and waiters.
+func owners(info *driver.KeyInfo) (all []string) {
+	for _, h := range info.Holders {
+		all = append(all, h.Owner)
+	}
 	for _, w := range info.Waiters {
-		_, r := parseOwner(w.Owner)
-		all = append(all, r)
+		all = append(all, w.Owner)
 	}
 	return all
 }

@@ -66,11 +66,12 @@ func TestPools(t *testing.T) {
 	got := sharing.Pools([]driver.KeyInfo{
 		key("gpus", "c+pool", "d+pool"),
 		key("gpus/0", "repair"),
-		key("gpus/1", "a+item", "c+item"),
+		key("gpus/1", "a+rank:0000000003e8000000ff+item", "c+item"),
 		key("gpus/2", "", "c+item"),
 		key("gpus/big", "e+pool"),
 		key("gpus/big/0", "f+item"),
 		key("gpus/logs/1", "unrelated"),
+		key("gpus/queue-8872fa7b26b0c523", "k+count:2+pool"),
 		key("no-slash", "g+item"),
 		key("orders/17", "h"),
 		key("ttys//dev/tty0", "i+item:2"),
@@ -78,11 +79,11 @@ func TestPools(t *testing.T) {
 		key("ttys//dev/tty2", "repair"),
 	})
 	want := []sharing.Pool{
-		{Name: "gpus", Waiting: 2, Items: []sharing.Item{
+		{Name: "gpus", Waiting: 3, Queues: []string{"gpus", "gpus/queue-8872fa7b26b0c523"}, Items: []sharing.Item{
 			{Name: "0", Key: "gpus/0", Holder: "repair", OutOfService: true},
 			{Name: "1", Key: "gpus/1", Holder: "a"},
 		}},
-		{Name: "gpus/big", Waiting: 1, Items: []sharing.Item{{Name: "0", Key: "gpus/big/0", Holder: "f"}}},
+		{Name: "gpus/big", Waiting: 1, Queues: []string{"gpus/big"}, Items: []sharing.Item{{Name: "0", Key: "gpus/big/0", Holder: "f"}}},
 		{Name: "ttys", Items: []sharing.Item{
 			{Name: "/dev/tty0", Key: "ttys//dev/tty0", Holder: "i"},
 			{Name: "/dev/tty1", Key: "ttys//dev/tty1", Holder: "repair", OutOfService: true},

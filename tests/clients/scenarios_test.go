@@ -62,6 +62,7 @@ var scenarios = []scenario{
 	{name: "semaphore", run: semaphore},
 	{name: "one pool for all languages", run: onePool},
 	{name: "takeover and pool under TTL limits", run: sharingUnderLimits},
+	{name: "several items of a pool", run: severalItems},
 	{name: "election", run: election},
 	{name: "get and list", run: getAndList},
 	{name: "list in pages", run: listPages},

@@ -109,14 +109,15 @@ func onePool(s *scene) {
 	s.goLock(pool+"/broken", &dlm.AcquireOptions{Label: "repair"})
 	first, err := goAcquire(s.bounded())
 	must(s, err)
+	queue := sharing.QueueKey(pool, items)
 	awaitPool := func(holder string, waiting int) {
 		s.Helper()
-		want := []sharing.Pool{{Name: pool, Waiting: waiting, Items: []sharing.Item{
+		want := []sharing.Pool{{Name: pool, Waiting: waiting, Queues: []string{queue}, Items: []sharing.Item{
 			{Name: "broken", Key: pool + "/broken", Holder: "repair", OutOfService: true},
 			{Name: "dev/0", Key: first.Key, Holder: holder},
 		}}}
 		s.until(func() error {
-			got := sharing.Pools([]dlm.LockInfo{*s.info(pool), *s.info(pool + "/broken"), *s.info(first.Key)})
+			got := sharing.Pools([]dlm.LockInfo{*s.info(queue), *s.info(pool + "/broken"), *s.info(first.Key)})
 			if !reflect.DeepEqual(got, want) {
 				return fmt.Errorf("the pool is %+v, want %+v", got, want)
 			}
@@ -154,6 +155,34 @@ func onePool(s *scene) {
 	must(s, err)
 	s.wantHolders(first.Key, last.Token)
 	s.awaitQueue(pool + "/broken")
+}
+
+// severalItems has a client yield one of its two items to an earlier caller in Go.
+func severalItems(s *scene) {
+	pool := s.key("pool")
+	b := s.goLock(pool+"/b", &dlm.AcquireOptions{})
+	c := s.open(s.url)
+	both := c.acquire(agent.Request{Key: pool, Items: []string{"b", "a"}, Count: 2})
+	s.until(func() error {
+		later := sharing.Rank(time.Now().Add(time.Minute), 0)
+		if len(s.info(pool+"/a").Holders) == 0 || !sharing.Outranked(later, s.info(b.Key)) {
+			return fmt.Errorf("%v does not hold a and wait for b with a rank", both)
+		}
+		return nil
+	})
+	c.acquire(agent.Request{Key: pool, Items: []string{"a", "c"}}).want(agent.OK)
+
+	earlier := sharing.Rank(time.Now().Add(-time.Hour), 0) + sharing.ItemRole("a")
+	a, err := s.manager.Acquire(s.bounded(), pool+"/a", time.Hour, &dlm.AcquireOptions{Label: earlier})
+	must(s, err)
+	s.goRelease(a)
+	s.goRelease(b)
+	if reply := both.want(agent.OK); reply.Item != "b,a" {
+		s.Errorf("%v got %+v", both, reply)
+	}
+	both.release().want(agent.OK)
+	s.awaitFree(a.Key)
+	s.awaitFree(b.Key)
 }
 
 // sharingUnderLimits has a client that may use neither the window nor the short TTL of a pool's queue.

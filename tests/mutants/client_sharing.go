@@ -124,7 +124,7 @@ var clientSharingMutants = []mutant{
 	{
 		name: "typescript/spare-item-stays-locked",
 		file: typeScriptSource + "pool.ts",
-		old:  "await Promise.all(spares.map(discard));",
+		old:  "await this.#release(spares);",
 		new:  "",
 		pkg:  typeScriptTests + "pool.test.ts", test: "spare items are released",
 	},

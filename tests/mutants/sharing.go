@@ -60,9 +60,9 @@ var sharingMutants = []mutant{
 	},
 	{
 		name: "pool/spare-item-is-kept",
-		file: "pool.go",
-		old:  "releaseEach(spares,",
-		new:  "releaseEach(spares[:0],",
+		file: "pool_wait.go",
+		old:  "p.release(ctx, spares)",
+		new:  "p.release(ctx, spares[:0])",
 		pkg:  ".",
 		test: "^TestPoolReleasesSpareItems$",
 	},

@@ -52,6 +52,8 @@ def block(request):
             request["key"], window=request["window_ms"] / 1000, label=request.get("label", ""), **options
         )
     options |= {name: request[name] for name in ("shared", "permits", "label") if name in request}
+    if "count" in request:
+        return client.lock_items(request["key"], request["items"], request["count"], **options)
     if "items" in request:
         return client.lock_any(request["key"], request["items"], **options)
     return client.lock(request.get("key", ""), **options)
@@ -59,6 +61,9 @@ def block(request):
 
 def granted(handle, lock):
     locks[handle] = lock
+    if hasattr(lock, "items"):
+        send({"id": handle, "item": ",".join(lock.items)})
+        return
     send({"id": handle, "token": str(lock.token), "owner": lock.owner, "item": getattr(lock, "item", "")})
 
 

@@ -1,6 +1,6 @@
 import { isDate } from "node:util/types";
 import { InvalidError } from "./errors.js";
-import { itemRole, maxLabelBytes, onceRole, poolRole, withRole } from "./roles.js";
+import { maxLabelBytes, onceRole, withRole } from "./roles.js";
 import type { Settings } from "./settings.js";
 import type { LeadOptions, LockOptions, MultiOptions, OnceOptions, TakeoverOptions } from "./types.js";
 
@@ -22,11 +22,12 @@ export interface Claim {
   minHold?: { ms: number; renewTtlMs: number };
 }
 
-/** A request for any one of a pool's items. */
+/** A request for some of a pool's items. */
 export interface PoolClaim {
-  /** The claim of the pool's own key, which orders the callers. */
-  queue: Claim;
-  items: Claim[];
+  /** Its key is the pool's name, and its label has no role yet. */
+  claim: Claim;
+  items: string[];
+  count: number;
 }
 
 /** A request to run a tick with takeover. Its label has no role yet. */
@@ -70,20 +71,21 @@ export function multiClaims(keys: readonly string[], options: MultiOptions, defa
   return claims.sort((a, b) => byteOrder(a.key, b.key));
 }
 
-export function poolClaim(pool: string, items: readonly string[], options: MultiOptions, defaults: Defaults): PoolClaim {
+export function poolClaim(pool: string, items: readonly string[], count: number, options: MultiOptions, defaults: Defaults): PoolClaim {
   const given: unknown = items; // narrowing `items` would make its elements any
   if (!Array.isArray(given)) throw new InvalidError("items must be an array");
   checkOptions(options, ["ttlMs", "waitMs", "label", "signal"]);
   checkRange("the number of items", items.length, 1, maxItems);
   const claim = lockClaim(pool, options, defaults);
   const label = claim.label || defaults.label; // the daemon names the client only in an empty label, and this one has a role
-  const claims = [...items].map((item, i) => {
+  for (const [i, item] of items.entries()) {
     checkText("an item", item, Math.max(511 - Buffer.byteLength(pool), 0));
     if (item === "") throw new InvalidError("an item is empty");
     if (items.indexOf(item) < i) throw new InvalidError(`the pool has the item ${JSON.stringify(item)} twice`);
-    return { ...claim, key: `${pool}/${item}`, label: withRole(label, itemRole(item)) };
-  });
-  return { queue: { ...claim, label: withRole(label, poolRole) }, items: claims };
+  }
+  checkRange("count", count, 1, Math.min(items.length, maxKeys));
+  if (!Number.isInteger(count)) throw new InvalidError(`count is ${count}, must be an integer`);
+  return { claim: { ...claim, label }, items: [...items], count };
 }
 
 export function byteOrder(a: string, b: string): number {

@@ -9,7 +9,7 @@ import { ClosedError, InvalidError, LostError } from "./errors.js";
 import type { Grant } from "./grant.js";
 import { handleOf, type Holding } from "./handle.js";
 import { serializable } from "./json.js";
-import { acquireAll, type Group } from "./multi.js";
+import { acquireAll, Group } from "./multi.js";
 import { PoolRequest } from "./pool.js";
 import { readSettings } from "./settings.js";
 import { Standby } from "./standby.js";
@@ -22,6 +22,7 @@ import type {
   LeadOptions,
   Lock,
   LockOptions,
+  MultiItemLock,
   MultiLock,
   MultiOptions,
   OnceOptions,
@@ -47,6 +48,10 @@ function requireFunction(fn: unknown): void {
 
 function itemLockOf(pool: string, grant: Grant): ItemLock {
   return handleOf(grant, { ...grant.id, item: grant.id.key.slice(pool.length + 1) });
+}
+
+function multiItemLockOf(pool: string, group: Group): MultiItemLock {
+  return Object.assign(group.handle(), { items: group.grants.map(({ id }) => id.key.slice(pool.length + 1)) });
 }
 
 function daemonAt(url: string | undefined): Daemon {
@@ -118,8 +123,8 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * Waits for any one of a pool's 1 to 256 items. It takes the first free one of the list; if all are held, callers are served
-   * in order of arrival. Give all callers the same items, and use the key `pool` for nothing else: it is their queue.
+   * Waits for any one of a pool's 1 to 256 items. It takes the first free one of the list; if all are held, callers with the
+   * same items are served in order of arrival. Use the keys POOL and POOL/queue-HASH for nothing else: they are queues.
    */
   async lockAny(pool: string, items: readonly string[], options: MultiOptions = {}, ...extra: never[]): Promise<ItemLock> {
     refuseFunction([options, ...extra], "withAnyLock");
@@ -136,6 +141,35 @@ export class Client implements AsyncDisposable {
     requireFunction(fn);
     const grant = await this.#acquireAny(pool, items, options);
     return this.#section([grant], grant, itemLockOf(pool, grant), fn);
+  }
+
+  /**
+   * Like lockAny, but takes `count` items, up to 64, or none. Callers that take all their items in one call cannot deadlock.
+   * Release the result even after a loss: the other items are renewed until then.
+   */
+  async lockItems(
+    pool: string,
+    items: readonly string[],
+    count: number,
+    options: MultiOptions = {},
+    ...extra: never[]
+  ): Promise<MultiItemLock> {
+    refuseFunction([options, ...extra], "withItems");
+    const group = new Group(await this.#acquireItems(pool, items, count, options));
+    return multiItemLockOf(pool, group);
+  }
+
+  /** Like withLock, for the items of lockItems. */
+  async withItems<T>(
+    pool: string,
+    items: readonly string[],
+    count: number,
+    options: MultiOptions,
+    fn: (locks: MultiItemLock) => T | PromiseLike<T>,
+  ): Promise<T> {
+    requireFunction(fn);
+    const group = new Group(await this.#acquireItems(pool, items, count, options));
+    return this.#section(group.grants, group, multiItemLockOf(pool, group), fn);
   }
 
   /**
@@ -241,8 +275,13 @@ export class Client implements AsyncDisposable {
     return this.#withSignal(options.signal, (controller) => acquireAll(this.#backend, claims, controller));
   }
 
-  #acquireAny(pool: string, items: readonly string[], options: MultiOptions): Promise<Grant> {
-    const claim = poolClaim(pool, items, options, this.#backend.defaults);
+  async #acquireAny(pool: string, items: readonly string[], options: MultiOptions): Promise<Grant> {
+    const [grant] = (await this.#acquireItems(pool, items, 1, options)) as [Grant];
+    return grant;
+  }
+
+  #acquireItems(pool: string, items: readonly string[], count: number, options: MultiOptions): Promise<Grant[]> {
+    const claim = poolClaim(pool, items, count, options, this.#backend.defaults);
     return this.#withSignal(options.signal, ({ signal }) => new PoolRequest(this.#backend, claim, signal).run());
   }
 

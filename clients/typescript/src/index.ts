@@ -24,6 +24,7 @@ export type {
   LeadOptions,
   Lock,
   LockOptions,
+  MultiItemLock,
   MultiLock,
   MultiOptions,
   OnceOptions,

@@ -1,5 +1,5 @@
 import type { Backend } from "./backend.js";
-import type { Claim } from "./claim.js";
+import { byteOrder, type Claim } from "./claim.js";
 import { InvalidError, LostError } from "./errors.js";
 import type { Grant } from "./grant.js";
 import { type Ending, handleOf, type Holding } from "./handle.js";
@@ -48,7 +48,7 @@ export class Group implements Holding {
       if (!id) throw new InvalidError(`${JSON.stringify(key)} is not one of the locked keys`);
       return id.token;
     };
-    return handleOf(this, { keys: ids.map(({ key }) => key), token });
+    return handleOf(this, { keys: ids.map(({ key }) => key).sort(byteOrder), token });
   }
 }
 

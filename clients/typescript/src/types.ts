@@ -97,6 +97,12 @@ export interface MultiLock extends Omit<Lock, "key" | "owner" | "token"> {
   token(key: string): bigint;
 }
 
+/** The locks on several items of a pool. An item's key is POOL/ITEM. */
+export interface MultiItemLock extends MultiLock {
+  /** The items that are held, in the order of the caller's list. */
+  readonly items: readonly string[];
+}
+
 export interface Leader {
   nodeId: string;
   /** The fencing token of the leader's lock. */

@@ -19,6 +19,7 @@ interface Request {
   permits?: number;
   label?: string;
   items?: string[];
+  count?: number;
   window_ms?: number;
 }
 
@@ -39,7 +40,7 @@ const kinds = [
 
 const clients = new Map<string, dlm.Client>();
 const waits = new Map<number, AbortController>();
-const locks = new Map<number, { lock: dlm.Lock; leave: () => Promise<void> }>();
+const locks = new Map<number, { lock: dlm.Lock | dlm.MultiItemLock; leave: () => Promise<void> }>();
 
 function send(line: object): void {
   process.stdout.write(JSON.stringify(line, (_, value: unknown) => (typeof value === "bigint" ? String(value) : value)) + "\n");
@@ -54,12 +55,13 @@ function find<K, V>(map: Map<K, V>, key: K): V {
 const reasonOf = ({ reason }: dlm.LostError): string => (reason === "gone" || reason === "taken" ? "removed" : reason);
 const infoOf = ({ key, holders, waiters }: dlm.KeyInfo): object => ({ key, holders, waiters: waiters.length });
 
-function enter(request: Request, signal: AbortSignal, body: (lock: dlm.Lock) => Promise<void>): Promise<void> {
+function enter(request: Request, signal: AbortSignal, body: (lock: dlm.Lock | dlm.MultiItemLock) => Promise<void>): Promise<void> {
   const { key, ttl_ms: ttlMs, window_ms: windowMs, shared, permits, label, items } = request;
   const client = find(clients, request.client);
   const waitMs = request.try ? 0 : request.wait_ms;
   if (request.op === "campaign") return client.lead(key, { nodeId: label ?? "", ttlMs, signal }, body);
   if (windowMs) return client.takeover(key, { windowMs, ttlMs, label, signal }, body);
+  if (items && request.count) return client.withItems(key, items, request.count, { ttlMs, waitMs, label, signal }, body);
   if (items) return client.withAnyLock(key, items, { ttlMs, waitMs, label, signal }, body);
   return client.withLock(key, { ttlMs, waitMs, shared, permits, label, signal }, body);
 }
@@ -69,7 +71,7 @@ function hold(request: Request): Promise<object> {
   const controller = new AbortController();
   waits.set(id, controller);
   return new Promise<object>((resolve, reject) => {
-    const body = (lock: dlm.Lock): Promise<void> =>
+    const body = (lock: dlm.Lock | dlm.MultiItemLock): Promise<void> =>
       new Promise((end) => {
         locks.set(id, { lock, leave: () => (end(), block) });
         lock.signal.addEventListener("abort", () => {
@@ -78,7 +80,8 @@ function hold(request: Request): Promise<object> {
           if (lock.signal.reason.reason === "closed") end();
           else send({ event: "lost", lock: id, reason: reasonOf(lock.signal.reason) });
         });
-        resolve({ token: lock.token, owner: lock.owner, item: "item" in lock ? lock.item : "" });
+        if ("items" in lock) resolve({ item: lock.items.join(",") });
+        else resolve({ token: lock.token, owner: lock.owner, item: "item" in lock ? lock.item : "" });
       });
     const block = enter(request, controller.signal, body);
     block.catch(reject);

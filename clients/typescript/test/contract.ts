@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { type Client, ClosedError, HeldError, InvalidError, LostError, ReleasedError } from "../src";
+import { queueKey } from "../src/pool-rules";
 
 async function awaitWaiters(client: Client, key: string, count: number): Promise<void> {
   while ((await client.get(key)).waiters.length !== count) await setImmediate();
@@ -84,7 +85,7 @@ const cases: Record<string, (client: Client, key: string) => Promise<void>> = {
     const second = client.lockAny(key, items);
     await awaitWaiters(client, repair.key, 1);
     const third = client.withAnyLock(key, items, {}, ({ item }) => item);
-    await awaitWaiters(client, key, 1);
+    await awaitWaiters(client, queueKey(key, items), 1);
     await repair.release();
     assert.equal((await second).item, "b");
     await first.release();

@@ -23,6 +23,7 @@
 //	stall     Wait
 //
 // An acquire with Items takes one item of the pool Key, and its reply has the Item. With a
+// Count it takes that many, and the reply has only their names, joined by commas. With a
 // Window it runs the tick Key with takeover, and its release ends a successful run.
 //
 // After a stall, the agent blocks in steps of Wait until it exits. Node.js blocks its

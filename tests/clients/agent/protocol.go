@@ -20,6 +20,7 @@ type Request struct {
 	Permits int      `json:"permits,omitempty"`
 	Label   string   `json:"label,omitempty"`
 	Items   []string `json:"items,omitempty"`
+	Count   int      `json:"count,omitempty"`
 	Window  Millis   `json:"window_ms,omitempty"`
 	Target  int64    `json:"target,omitempty"`
 	Lock    int64    `json:"lock,omitempty"`

@@ -1,6 +1,6 @@
 """Distributed locks, semaphores and leader election on the dlm daemon."""
 
-from ._async import AsyncClient, AsyncItemLock, AsyncLock, AsyncMultiLock
+from ._async import AsyncClient, AsyncItemLock, AsyncLock, AsyncMultiItemLock, AsyncMultiLock
 from ._errors import (
     ClosedError,
     DlmError,
@@ -16,12 +16,13 @@ from ._errors import (
     UnsupportedError,
 )
 from ._protocol import Holder, KeyInfo, Leader, Waiter
-from ._sync import Client, ItemLock, Lock, MultiLock
+from ._sync import Client, ItemLock, Lock, MultiItemLock, MultiLock
 
 __all__ = [
     "AsyncClient",
     "AsyncItemLock",
     "AsyncLock",
+    "AsyncMultiItemLock",
     "AsyncMultiLock",
     "Client",
     "ClosedError",
@@ -35,6 +36,7 @@ __all__ = [
     "LimitError",
     "Lock",
     "LostError",
+    "MultiItemLock",
     "MultiLock",
     "PermissionDeniedError",
     "QuotaExceededError",

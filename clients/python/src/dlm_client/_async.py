@@ -7,7 +7,17 @@ from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from typing import Any, Generic, ParamSpec, Self, TypeVar
 
-from ._base import BaseBlock, BaseClient, BaseHold, BaseItemLock, BaseLock, BaseMultiLock, note_loss, watched_exit
+from ._base import (
+    BaseBlock,
+    BaseClient,
+    BaseHold,
+    BaseItemLock,
+    BaseLock,
+    BaseMultiItemLock,
+    BaseMultiLock,
+    note_loss,
+    watched_exit,
+)
 from ._decorator import hold_during_async
 from ._errors import LostError
 from ._lease import Lease, first_loss
@@ -138,6 +148,10 @@ class AsyncMultiLock(_Hold, BaseMultiLock):
     """The locks of several keys. It is lost as soon as one of them is; the others are kept until the release."""
 
 
+class AsyncMultiItemLock(AsyncMultiLock, BaseMultiItemLock):
+    """The locks on several items of a pool."""
+
+
 H = TypeVar("H", bound=_Hold)
 
 
@@ -219,6 +233,34 @@ class AsyncClient(BaseClient):
     ) -> AsyncItemLock:
         """Like `lock_any`, but the caller calls `AsyncItemLock.release`, and a loss cancels no task."""
         return await AsyncItemLock(self._runner, [self._pool(pool, items, ttl, wait, label)], None)._take()
+
+    def lock_items(
+        self,
+        pool: str,
+        items: Iterable[str],
+        count: int,
+        *,
+        ttl: float | None = None,
+        wait: float | None = None,
+        label: str = "",
+    ) -> AbstractAsyncContextManager[AsyncMultiItemLock]:
+        """Hold `count` of a pool's items in an `async with` block; see `Client.lock_items`."""
+        claims = self._several(self._pool(pool, items, ttl, wait, label), count)
+        return _Block(AsyncMultiItemLock, self._runner, claims)
+
+    async def acquire_items(
+        self,
+        pool: str,
+        items: Iterable[str],
+        count: int,
+        *,
+        ttl: float | None = None,
+        wait: float | None = None,
+        label: str = "",
+    ) -> AsyncMultiItemLock:
+        """Like `lock_items`, but the caller calls `AsyncMultiItemLock.release`, and a loss cancels no task."""
+        claims = self._several(self._pool(pool, items, ttl, wait, label), count)
+        return await AsyncMultiItemLock(self._runner, claims, None)._take()
 
     def once(self, key: str, *, min_hold: float, label: str = "") -> AbstractAsyncContextManager[AsyncLock]:
         """Run an `async with` block on only one host; see `Client.once`."""

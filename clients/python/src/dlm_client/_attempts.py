@@ -38,8 +38,12 @@ class Attempts:
         return lease
 
     async def discard(self, keep: Lease | None = None) -> None:
-        """Release or withdraw all but one of the leases. That goes on if the caller is cancelled."""
-        if others := [lease for lease in self._leases if lease is not keep]:
+        """Release or withdraw all but one of the leases."""
+        await self.discard_if(lambda lease: lease is not keep)
+
+    async def discard_if(self, unwanted: Callable[[Lease], bool]) -> None:
+        """Release or withdraw some of the leases. That goes on if the caller is cancelled."""
+        if others := [lease for lease in self._leases if unwanted(lease)]:
             self._finishing.start(self.locks.finish(*others))
-        self._leases = [keep] if keep else []
+        self._leases = [lease for lease in self._leases if not unwanted(lease)]
         await wait(self._finishing)

@@ -80,6 +80,13 @@ class BaseClient:
                 raise InvalidError(f"the pool has the item {name!r} twice")
         return replace(self._claim(pool, ttl, wait, False, 1, label), items=names)
 
+    def _several(self, pool: Claim, count: int) -> list[Claim]:
+        """Repeat a pool's claim for each item that is wanted."""
+        most = min(len(pool.items), _MAX_KEYS)
+        if type(count) is not int or not 1 <= count <= most:
+            raise InvalidError(f"count is {count!r}, must be an integer from 1 to {most} for {len(pool.items)} items")
+        return [pool] * count
+
     def _candidacy(self, key: str, node_id: str, ttl: float, wait: float | None) -> Claim:
         return Claim(key, ttl, math.inf if wait is None else wait, label=node_id, election=True)
 
@@ -169,6 +176,17 @@ class BaseMultiLock(BaseHold):
     def tokens(self) -> dict[str, int]:
         """The fencing token of each key."""
         return {lease.claim.key: lease.token for lease in self._leases}
+
+
+class BaseMultiItemLock(BaseMultiLock):
+    def __init__(self, runner: Runner, claims: list[Claim], block: object) -> None:
+        super().__init__(runner, claims, block)
+        self._pool = claims[0].key
+
+    @property
+    def items(self) -> tuple[str, ...]:
+        """The items that are held, in the order of the caller's list. An item's key in `tokens` is POOL/ITEM."""
+        return tuple(lease.claim.key[len(self._pool) + 1 :] for lease in self._leases)
 
 
 class BaseBlock:

@@ -1,6 +1,6 @@
 """Acquires, releases and inspects locks. Both clients run these coroutines on their background thread."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import TypeVar
@@ -14,7 +14,7 @@ from ._http import Node, Transport
 from ._lease import Lease, first_loss
 from ._loop import CancelledError, Event, Task, Tasks, loop_time, sleep, wait
 from ._nodes import RETRY_TIME, ClusterPin, Nodes
-from ._pool import acquire_any
+from ._pool import PoolRequest
 from ._race import Call, Race, Request, Window
 from ._renewer import Renewer
 from ._standby import Standby
@@ -47,6 +47,9 @@ class Session:
     async def acquire(self, *leases: Lease) -> None:
         """Wait for the grants, one after the other, and renew them. Whatever the outcome, call `finish`."""
         end = loop_time() + leases[0].claim.wait
+        if leases[0].claim.items:
+            await self._acquire_together(leases, end)
+            return
         for i, lease in enumerate(leases):
             try:
                 keeper = await self.acquire_until(lease, end)
@@ -63,9 +66,15 @@ class Session:
 
     async def acquire_until(self, lease: Lease, end: float) -> Task[None]:
         """Wait for a grant, and return the task that renews it until it ends."""
+        [keeper] = await self._acquire_together([lease], end)
+        return keeper
+
+    async def _acquire_together(self, leases: Sequence[Lease], end: float) -> list[Task[None]]:
+        """Only a pool can have several leases, one for each item that is wanted. The first stands for the wait."""
         self._check_open()
+        lease = leases[0]
         if lease.claim.items or lease.claim.window:
-            work = self._adopt_attempt(lease, end)
+            work = self._adopt_attempts(leases, end)
         else:
             work = Acquisition(self.nodes, self._lanes, lease, end).run()
         acquisition = self._waits[lease] = Task(work)
@@ -77,20 +86,27 @@ class Session:
         finally:
             del self._waits[lease]
         self._check_open()
+        return [self._keep(granted) for granted in leases]
+
+    def _keep(self, lease: Lease) -> Task[None]:
         if lease.block and lease.stored:
             self._blocks[lease] = Event()
         return self._renewer.add(lease)
 
-    async def _adopt_attempt(self, lease: Lease, end: float) -> None:
-        """A pool or a tick can take several requests for locks, each with its own id. The lease gets one's grant."""
+    async def _adopt_attempts(self, leases: Sequence[Lease], end: float) -> None:
+        """A pool or a tick can take several requests for locks, each with its own id. Each lease gets one's grant."""
+        lease = leases[0]
         claim = lease.claim
         attempts = self._attempts[lease] = Attempts(self)
         if claim.items:
-            granted = await acquire_any(attempts, claim, end)
+            others = (other.claim for other in self._attempts if other is not lease)
+            crowded = any(other.key == claim.key and other.items == claim.items for other in others)
+            granted = await PoolRequest(attempts, claim, len(leases), end).run(crowded)
         else:
-            granted = await Standby(attempts, ClusterPin(self.nodes, claim.key), claim, lease.created).run()
-        lease.adopt(granted)
-        self._free(granted)
+            granted = [await Standby(attempts, ClusterPin(self.nodes, claim.key), claim, lease.created).run()]
+        for adopter, attempt in zip(leases, granted, strict=True):
+            adopter.adopt(attempt)
+            self._free(attempt)
         del self._attempts[lease]
 
     async def finish(self, *leases: Lease) -> LostError | None:

@@ -8,7 +8,17 @@ from contextlib import AbstractContextManager
 from functools import partial
 from typing import Generic, ParamSpec, Self, TypeVar
 
-from ._base import BaseBlock, BaseClient, BaseHold, BaseItemLock, BaseLock, BaseMultiLock, note_loss, watched_exit
+from ._base import (
+    BaseBlock,
+    BaseClient,
+    BaseHold,
+    BaseItemLock,
+    BaseLock,
+    BaseMultiItemLock,
+    BaseMultiLock,
+    note_loss,
+    watched_exit,
+)
 from ._decorator import hold_during
 from ._errors import LostError
 from ._lease import Lease, first_loss
@@ -109,6 +119,10 @@ class MultiLock(_Hold, BaseMultiLock):
     """The locks of several keys. It is lost as soon as one of them is; the others are kept until the release."""
 
 
+class MultiItemLock(MultiLock, BaseMultiItemLock):
+    """The locks on several items of a pool."""
+
+
 H = TypeVar("H", bound=_Hold)
 
 
@@ -189,8 +203,8 @@ class Client(BaseClient):
     ) -> AbstractContextManager[ItemLock]:
         """Hold any one of a pool's 1 to 256 items in a `with` block. `ItemLock.item` says which.
 
-        It takes the first free item of the list. If all are held, callers are served in order of arrival. Give all
-        callers the same items, and use the key `pool` for nothing else: it is their queue.
+        It takes the first free item of the list. If all are held, callers with the same items are served in order of
+        arrival. Use the keys POOL and POOL/queue-HASH for nothing else: they are queues.
         """
         return _Block(ItemLock, self._runner, [self._pool(pool, items, ttl, wait, label)])
 
@@ -199,6 +213,37 @@ class Client(BaseClient):
     ) -> ItemLock:
         """Like `lock_any`, but the caller calls `ItemLock.release`."""
         return ItemLock(self._runner, [self._pool(pool, items, ttl, wait, label)], None)._take()
+
+    def lock_items(
+        self,
+        pool: str,
+        items: Iterable[str],
+        count: int,
+        *,
+        ttl: float | None = None,
+        wait: float | None = None,
+        label: str = "",
+    ) -> AbstractContextManager[MultiItemLock]:
+        """Like `lock_any`, but hold `count` items, up to 64, or none. `MultiItemLock.items` says which.
+
+        Callers that take all their items in one call cannot deadlock.
+        """
+        claims = self._several(self._pool(pool, items, ttl, wait, label), count)
+        return _Block(MultiItemLock, self._runner, claims)
+
+    def acquire_items(
+        self,
+        pool: str,
+        items: Iterable[str],
+        count: int,
+        *,
+        ttl: float | None = None,
+        wait: float | None = None,
+        label: str = "",
+    ) -> MultiItemLock:
+        """Like `lock_items`, but the caller calls `MultiItemLock.release`."""
+        claims = self._several(self._pool(pool, items, ttl, wait, label), count)
+        return MultiItemLock(self._runner, claims, None)._take()
 
     def once(self, key: str, *, min_hold: float, label: str = "") -> AbstractContextManager[Lock]:
         """Run a `with` block on only one of the hosts that reach it at about the same time.

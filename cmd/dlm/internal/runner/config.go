@@ -30,9 +30,10 @@ type Env struct {
 type Lock struct {
 	// Key names the lock, the pool or the shard group.
 	Key string
-	// Items makes Key a pool, unless it is nil. The lock is then on one of the items.
+	// Items makes Key a pool, unless it is nil. The lock is then on Count of the items.
 	// Only [Run] supports pools.
 	Items []string
+	Count int
 	TTL   time.Duration
 	// Wait limits the wait for the lock. Zero means no limit.
 	Wait    time.Duration
@@ -45,6 +46,8 @@ type Lock struct {
 // describe names the requested lock in messages.
 func (l *Lock) describe() string {
 	switch {
+	case l.Count > 1:
+		return fmt.Sprintf("%d items of the pool %s", l.Count, display.Quote(l.Key))
 	case l.Items != nil:
 		return "an item of the pool " + display.Quote(l.Key)
 	case l.Options.Shared:

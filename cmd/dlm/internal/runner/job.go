@@ -22,10 +22,10 @@ type job struct {
 	cmd     *Command
 	renewed chan struct{} // has room for one
 
-	name string   // of the lock that is held, for messages; unlike request.name it names the item
-	item string   // of --any
-	tick *tickRun // of --takeover
-	vars []string // for the command's environment, besides those of every lock
+	name  string         // of the lock that is held, for messages; unlike request.name it names the item
+	items *dlm.MultiLock // of a --count above 1; request.lock is then the first of them
+	tick  *tickRun       // of --takeover
+	vars  []string       // for the command's environment, besides those of every lock
 	// shardCtx is set under --shards, and ends when the shard moves or is lost. Such a job is
 	// one of several, so it leaves the terminal and dlm's signals alone.
 	shardCtx context.Context
@@ -45,10 +45,11 @@ type job struct {
 	warnedGrace    bool           // dlm has said that --grace does not fit
 	lateLoss       *dlm.LostError // a loss that only the release revealed
 
-	mu       sync.Mutex // guards the rest
-	heldKey  string     // the key whose events concern the command; set after name
-	renewErr error      // of the last renewal
-	kept     *dlm.Event // the lease that outlives this process for --min-hold
+	mu          sync.Mutex      // guards the rest
+	heldKeys    []string        // the keys whose events concern the command; set after name
+	renewedKeys map[string]bool // see completesRenewal
+	renewErr    error           // of the last renewal
+	kept        *dlm.Event      // the lease that outlives this process for --min-hold
 }
 
 func newJob(req *request, cmd *Command) *job {
@@ -57,28 +58,13 @@ func newJob(req *request, cmd *Command) *job {
 	req.minHold, req.window = cmd.MinHold, cmd.Takeover
 	switch {
 	case req.want.Items != nil:
-		req.obtain = j.takeItem // the key is not known yet
+		req.obtain = j.takeItems // the keys are not known yet
 		return j
 	case cmd.Takeover > 0:
 		req.obtain = j.claimTick
 	}
-	j.follow(req.key, req.name)
+	j.follow(req.name, req.key)
 	return j
-}
-
-// follow selects the lock whose events the job observes. The manager can have others, such
-// as that on a pool's queue.
-func (j *job) follow(key, name string) {
-	j.name = name
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	j.heldKey = key
-}
-
-func (j *job) follows(key string) bool {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	return key == j.heldKey
 }
 
 // run is the whole job.
@@ -86,10 +72,6 @@ func (j *job) run(ctx context.Context) error {
 	defer j.close()
 	if err := j.acquire(ctx); err != nil {
 		return beforeStart(err)
-	}
-	if j.item != "" {
-		j.follow(j.lock.Key, "the lock on "+display.Quote(j.lock.Key))
-		j.vars = []string{"DLM_ITEM=" + j.item}
 	}
 	if j.tick != nil && sharing.TookOver(j.lock.Value) {
 		j.out.Notice("taking over the job on %s, which another host did not finish", display.Quote(j.key))
@@ -114,6 +96,9 @@ func (j *job) Observe(e dlm.Event) {
 	case dlm.EventReleased:
 		j.noteKept(e)
 	case dlm.EventExtended:
+		if !j.completesRenewal(e.Key) {
+			return
+		}
 		if j.setRenewErr(nil) != nil {
 			j.out.Notice("%s was renewed", j.name)
 		}
@@ -161,13 +146,16 @@ func (j *job) supervise(ctx context.Context) error {
 // finish releases the lock when all processes are gone, and turns what happened
 // into the job's result.
 func (j *job) finish(ctx context.Context) error {
-	lost := j.lock.Err() != nil
+	lost := j.holding().Err() != nil
+	if lost && j.holdsAny() {
+		_ = j.release() // of the other items; the loss has been reported
+	}
 	if !lost {
 		err := j.endLock(ctx)
 		if loss, ok := errors.AsType[*dlm.LostError](err); ok && loss.Reason != dlm.ReasonExpired {
 			// It was taken away while the command ran, and not noticed.
 			lost, j.lateLoss = true, loss
-			j.out.Say("lost %s (token %d) before the command finished: %s", j.name, j.lock.Token, display.PlainError(loss))
+			j.out.Say("lost %s before the command finished: %s", j.describeLost(loss), display.PlainError(loss))
 		} else if err != nil {
 			j.out.Say("cannot release %s, which expires within %v: %s",
 				j.name, max(j.lock.TTL, j.cmd.MinHold), display.PlainError(err))
@@ -209,5 +197,5 @@ func (j *job) endLock(ctx context.Context) error {
 func (j *job) release() error {
 	ctx, cancel := j.storeProgress().CallContext(context.Background())
 	defer cancel()
-	return j.lock.Release(ctx)
+	return j.holding().Release(ctx)
 }

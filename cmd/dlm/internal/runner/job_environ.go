@@ -18,10 +18,12 @@ const envHeld = "DLM_HELD"
 func (j *job) environ() []string {
 	// The deadline is a moment on the monotonic clock; the command gets what
 	// the wall clock will show then.
-	deadline := time.Now().Add(time.Until(j.lock.Deadline())).UTC()
+	deadline := time.Now().Add(time.Until(j.holding().Deadline())).UTC()
 	held := slices.Clone(j.enclosing)
 	if !j.cmd.LeaveRunning { // otherwise a descendant may wait for the key, since dlm does not wait for it
-		held = append(held, j.lock.Value)
+		for _, lock := range j.locks() {
+			held = append(held, lock.Value)
+		}
 	}
 	vars := []string{
 		"DLM_KEY=" + j.lock.Key,

@@ -16,7 +16,7 @@ import (
 // loop passes events between the lock, the planner and the supervisor until no
 // process is left.
 func (j *job) loop(ctx context.Context) {
-	lost, cancelled := j.lock.Done(), ctx.Done()
+	lost, cancelled := j.holding().Done(), ctx.Done()
 	var shardEnded <-chan struct{}
 	if j.shardCtx != nil {
 		shardEnded = j.shardCtx.Done()
@@ -39,7 +39,7 @@ func (j *job) loop(ctx context.Context) {
 			j.renewEarly(ctx)
 		case <-lost:
 			lost = nil
-			j.lose(j.lock.Err())
+			j.lose(j.holding().Err())
 		case <-shardEnded:
 			shardEnded = nil
 			j.giveUpShard(context.Cause(j.shardCtx))
@@ -105,13 +105,13 @@ func (j *job) lose(err error) {
 	default:
 		j.proc.Reschedule(j.plan.Expired(now))
 	}
-	j.out.Say("lost %s (token %d): %s; stopping the command", j.name, j.lock.Token, cmp.Or(lossCauses[reason], err.Error()))
+	j.out.Say("lost %s: %s; stopping the command", j.describeLost(err), cmp.Or(lossCauses[reason], err.Error()))
 }
 
 // giveUpShard stops the command because its shard moves, or the membership has ended.
 func (j *job) giveUpShard(cause error) {
 	switch {
-	case j.lock.Err() != nil: // loop handles the loss of the shard's own lock
+	case j.holding().Err() != nil: // loop handles the loss of the shard's own lock
 	case errors.Is(cause, dlm.ErrLost):
 		j.lose(cause)
 	default:

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/failure"
@@ -37,20 +38,24 @@ func (j *job) recordExit(ctx context.Context, err error) {
 	if f, ok := errors.AsType[*failure.Error](err); ok {
 		code = j.env.Journal.ExitCode(f)
 	}
-	own := history.Hold{Key: j.lock.Key, Token: j.lock.Token, Owner: j.lock.Value, ExitStatus: &code}
-	j.recording.Amend(own)
-	if daemon, ok := driver.As[holdReporter](j.trace.Backend); ok {
-		j.report(ctx, daemon, own)
+	var reports sync.WaitGroup
+	for _, lock := range j.locks() {
+		own := history.Hold{Key: lock.Key, Token: lock.Token, Owner: lock.Value, ExitStatus: &code}
+		j.recording.Amend(own)
+		if daemon, ok := driver.As[holdReporter](j.trace.Backend); ok {
+			reports.Go(func() { j.report(ctx, daemon, lock, own) })
+		}
 	}
+	reports.Wait()
 }
 
 // report also tells the daemon why the lock was lost, or that its lease is meant to expire.
 // It ignores errors, since an older daemon has no history.
-func (j *job) report(ctx context.Context, daemon holdReporter, own history.Hold) {
+func (j *job) report(ctx context.Context, daemon holdReporter, lock *dlm.Lock, own history.Hold) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeouts.Journal)
 	defer cancel()
-	loss, _ := errors.AsType[*dlm.LostError](j.lock.Err())
-	if loss = cmp.Or(loss, j.lateLoss); loss != nil {
+	loss, _ := errors.AsType[*dlm.LostError](lock.Err())
+	if loss = cmp.Or(loss, j.lateLoss); loss != nil && loss.Key == lock.Key {
 		own.Reason = cmp.Or(lossCauses[loss.Reason], string(loss.Reason))
 	}
 	j.mu.Lock()

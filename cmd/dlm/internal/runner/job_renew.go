@@ -18,7 +18,7 @@ func (j *job) policy() stop.Policy { return stop.NewPolicy(j.lock.TTL, j.cmd.Gra
 func (j *job) deadline() (now, deadline stop.Instant) {
 	// With the clock read first, a pause between the two readings makes the deadline earlier.
 	now = j.sys.Now()
-	return now, now.Add(time.Until(j.lock.Deadline()))
+	return now, now.Add(time.Until(j.holding().Deadline()))
 }
 
 // reschedule sends the supervisor the schedule for the lock's current deadline.
@@ -27,7 +27,8 @@ func (j *job) reschedule() { j.proc.Reschedule(j.plan.Renewed(j.deadline())) }
 // renewBeforeStart renews a lock that has little time left, as after a hand-over. It waits
 // for a successful renewal, so that the command does not start only to be stopped.
 func (j *job) renewBeforeStart(ctx context.Context) error {
-	if time.Until(j.lock.Deadline()) >= j.lock.TTL/3*2 {
+	// Several items were granted at different times. From this renewal on, theirs coincide.
+	if j.items == nil && time.Until(j.holding().Deadline()) >= j.lock.TTL/3*2 {
 		return nil
 	}
 	j.renewEarly(ctx)
@@ -35,8 +36,8 @@ func (j *job) renewBeforeStart(ctx context.Context) error {
 		select {
 		case <-j.renewed:
 			return nil
-		case <-j.lock.Done():
-			return j.lock.Err()
+		case <-j.holding().Done():
+			return j.holding().Err()
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case sig := <-j.signals:
@@ -49,7 +50,7 @@ func (j *job) renewBeforeStart(ctx context.Context) error {
 
 // planRenewal returns a channel that receives when the next renewal must have been sent.
 func (j *job) planRenewal() <-chan time.Time {
-	left := time.Until(j.lock.Deadline())
+	left := time.Until(j.holding().Deadline())
 	if grace := j.policy().Within(left).Grace; grace < j.cmd.Grace/10*9 && !j.warnedGrace {
 		j.warnedGrace = true
 		j.out.Notice("the store guarantees %s for only %v after a renewal, so --grace is cut to half of that", j.name, display.Round(left))
@@ -63,8 +64,9 @@ func (j *job) renewEarly(ctx context.Context) {
 	j.mu.Lock()
 	failing := j.renewErr != nil
 	j.mu.Unlock()
-	if failing || j.trace.renewals.Load() > 0 {
+	busy := failing || j.trace.renewals.Load() > 0
+	if busy && j.items == nil { // the manager's renewal may cover only some of the items
 		return
 	}
-	go func() { _ = j.lock.Extend(ctx, j.lock.TTL) }()
+	go func() { _ = j.holding().Extend(ctx, j.lock.TTL) }()
 }

@@ -55,7 +55,7 @@ func (j *job) start(path string, args []string) error {
 // notStarted releases the lock of a command that was not started, and says why
 // it was not.
 func (j *job) notStarted(err error) error {
-	lost := j.lock.Err()
+	lost := j.holding().Err()
 	j.release()
 	_, isStart := errors.AsType[*supervise.StartError](err)
 	switch {

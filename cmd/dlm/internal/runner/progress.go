@@ -54,6 +54,9 @@ func (r *request) monitor(ctx context.Context, states chan<- waitState) {
 	if len(r.enclosing) > 0 || r.want.Items != nil {
 		state = r.inspect(ctx) // a conflict names only one of the holders, of one key
 	}
+	if len(r.enclosing) > 0 && r.want.Items != nil {
+		r.inspectNesting(ctx, &state)
+	}
 	interval := time.Minute
 	if r.out.Columns() > 0 {
 		interval = time.Second
@@ -93,7 +96,7 @@ func (r *request) inspect(ctx context.Context) waitState {
 	return state
 }
 
-// waitsForItself reports whether enclosing dlm run processes hold every slot or item.
+// waitsForItself reports whether enclosing dlm run processes hold every slot, or too many items.
 // Owner values are unique, so the same key in another store does not match.
 func (r *request) waitsForItself(state waitState) bool {
 	n := 0
@@ -102,5 +105,8 @@ func (r *request) waitsForItself(state waitState) bool {
 			n++
 		}
 	}
-	return n >= max(r.want.Options.Limit, len(r.want.Items))
+	if r.want.Items != nil {
+		return len(r.want.Items)-n < r.want.Count
+	}
+	return n >= r.want.Options.Limit
 }

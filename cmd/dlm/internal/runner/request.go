@@ -181,8 +181,7 @@ func (r *request) await(ctx context.Context, done <-chan struct{}) error {
 			go r.monitor(ctx, states)
 		case state := <-states:
 			if r.waitsForItself(state) {
-				return failure.Errorf(failure.Held, "deadlock: %s is held by an enclosing dlm run, which waits for this process; "+
-					"use another key or remove one of the two", r.awaited())
+				return r.selfDeadlock()
 			}
 			r.out.ShowStatus("waiting for " + r.name + ": " + state.describe(time.Since(r.began)))
 		case sig := <-r.signals:

@@ -47,6 +47,19 @@ func (r *request) explainTake(ctx context.Context, err error) error {
 	return failure.Errorf(failure.Conflict, "not acquired: %s (see dlm get %s)", text, display.ShellQuote(r.key))
 }
 
+// selfDeadlock is the failure of a request that waits for an enclosing dlm run.
+func (r *request) selfDeadlock() error {
+	const format = "deadlock: %s is held by an enclosing dlm run, which waits for this process; %s"
+	key := display.Quote(r.key)
+	switch {
+	case r.want.Count > 1:
+		return failure.Errorf(failure.Held, format, "a needed item of the pool "+key, countAdvice)
+	case r.want.Items != nil:
+		return failure.Errorf(failure.Held, format, "every item of the pool "+key, countAdvice)
+	}
+	return failure.Errorf(failure.Held, format, key, "use another key or remove one of the two")
+}
+
 // afterWaiting ends the message for a conflict.
 func (r *request) afterWaiting() string {
 	if r.want.Wait == 0 {

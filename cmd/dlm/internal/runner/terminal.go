@@ -164,7 +164,7 @@ func (j *job) suspend() {
 	// in the middle of a renewal, where it could block other users of the store.
 	ctx, cancel := context.WithTimeout(context.Background(), connect.StoreTimeout)
 	defer cancel()
-	if j.lock.Extend(ctx, j.lock.TTL) == nil {
+	if j.holding().Extend(ctx, j.lock.TTL) == nil {
 		j.reschedule()
 	}
 	_ = j.sys.Suspend()
