@@ -28,6 +28,25 @@ func TestSharingBesideRelease(t *testing.T) {
 	})
 }
 
+// A release without named shards must not work in such a group under its own numbering.
+func TestNamedShardsRefuseRelease(t *testing.T) {
+	releases := slices.DeleteFunc(slices.Clone(oldBinaries), func(old string) bool { return !atLeast(old, "07d95f15") })
+	forEachRelease(t, releases, func(t *testing.T, old string) {
+		url := rig.PatientURL("redis://" + servers.StartRedis(t, nil).Addr())
+		list := filepath.Join(t.TempDir(), "list")
+		must(t, os.WriteFile(list, []byte("0\n1\n"), 0o600))
+		member := command{newBinary, url}.exec(t, "run", "--shard-file", list, key, "--", "sh", "-c", `touch "$0.began"; exec sleep 600`, list)
+		must(t, member.Start())
+		servers.Until(t, "a shard's command starts", func() bool {
+			_, err := os.Stat(list + ".began")
+			return err == nil
+		})
+		command{old, url}.run(t, 64, "oldest member", "run", "--shards=2", key, "--", "true")
+		must(t, member.Process.Signal(syscall.SIGTERM))
+		must(t, member.Wait())
+	})
+}
+
 func sharePool(t *testing.T, a, b command) {
 	holder := a.start(t, "--any=x")
 	token := holder.token(t)
