@@ -90,13 +90,13 @@ func TestNamedShardsWithDifferentLists(t *testing.T) {
 	})
 }
 
-// refusingManager refuses one key, as a policy can.
-type refusingManager struct {
+// keyRefuser refuses one key, as a policy can.
+type keyRefuser struct {
 	dlm.OptionsManager
 	key string
 }
 
-func (m refusingManager) Acquire(ctx context.Context, key string, ttl time.Duration, opts *dlm.AcquireOptions) (*dlm.Lock, error) {
+func (m keyRefuser) Acquire(ctx context.Context, key string, ttl time.Duration, opts *dlm.AcquireOptions) (*dlm.Lock, error) {
 	if key == m.key {
 		return nil, dlm.ErrInvalid
 	}
@@ -106,7 +106,7 @@ func (m refusingManager) Acquire(ctx context.Context, key string, ttl time.Durat
 func TestNamedShardThatIsRefusedStopsNoOther(t *testing.T) {
 	withNamedFleet(t, 3, func(t *testing.T, f *sickFleet) {
 		c := open(t, f.store, nil)
-		g, err := dlm.NewNamedShardGroup(refusingManager{c.Manager, "g/shards/0"}, "g", f.shards, nil)
+		g, err := dlm.NewNamedShardGroup(keyRefuser{c.Manager, "g/shards/0"}, "g", f.shards, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -14,10 +14,12 @@ var poolCases = []testCase{
 	{"EachItemHasOneHolder", eachItemHasOneHolder},
 	{"CallersInOrder", poolCallersInOrder},
 	{"WaiterDelaysOnlyItsItems", waiterDelaysOnlyItsItems},
-	{"SeveralItems", severalItems},
 }
 
-func pools(t *testing.T, cfg *Config) { runCases(t, cfg, poolCases) }
+func pools(t *testing.T, cfg *Config) {
+	runCases(t, cfg, poolCases)
+	runIfSupported(t, cfg, []testCase{{"SeveralItems", severalItems}}, (*stage).inspects)
+}
 
 // anyOf returns the acquisition of one of these items of the pool "pool".
 func anyOf(c *client, opts *dlm.AcquireOptions, items ...string) acquire {
