@@ -331,13 +331,22 @@ func (m *model) doubt(early, late time.Duration) time.Duration {
 	}
 	for _, k := range m.keys { // not through at, which removes what has just expired
 		for _, g := range k.grants {
-			span(g.expires, g.expires)
+			span(g.expires, m.forgotten(g))
 		}
 		for _, t := range k.queue {
 			span(t.expires, t.expires+m.life)
 		}
 	}
 	return until
+}
+
+// forgotten returns when no store has anything left of a grant. A store that does not hand keys
+// over has a ticket in place of an unconfirmed grant, and that ticket keeps its position for longer.
+func (m *model) forgotten(g modelGrant) time.Duration {
+	if g.confirmed {
+		return g.expires
+	}
+	return g.expires + m.life
 }
 
 // nextExpiry returns when the next grant or ticket expires, or latest if that is earlier.
@@ -359,7 +368,7 @@ func (m *model) end() time.Duration {
 	end := m.now
 	for _, k := range m.keys {
 		for _, g := range k.grants {
-			end = max(end, g.expires)
+			end = max(end, m.forgotten(g))
 		}
 		for _, t := range k.queue {
 			end = max(end, t.expires+m.life)
