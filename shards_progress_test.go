@@ -332,6 +332,24 @@ func TestShardMemberEarnsItsShare(t *testing.T) {
 	}
 }
 
+// A new member does not wait while the only other one fails a shard.
+func TestShardMemberJoinsForAFailingShard(t *testing.T) {
+	withSickFleet(t, 6, func(t *testing.T, f *sickFleet) {
+		var broken atomic.Bool
+		f.start(behaviour{fails: func(shard string) bool { return shard == "0" && broken.Load() }})
+		end := killedEvery(20 * time.Second)(f)
+		time.Sleep(2 * time.Minute)
+		end()
+		added := f.start(behaviour{})
+		broken.Store(true)
+		f.failAll(time.Millisecond)
+		time.Sleep(shardTTL)
+		if shards := f.shardsOf(added); !slices.Contains(shards, "0") {
+			t.Errorf("the new member works on %v", shards)
+		}
+	})
+}
+
 func TestSmallShardGroupsSpread(t *testing.T) {
 	const groups = 30
 	for _, shards := range []int{1, 4} {

@@ -15,7 +15,7 @@ import (
 // standbyPoll is the longest pause between a standby's requests.
 const standbyPoll = time.Second
 
-var errWindowOver = errors.New("dlm: tick skipped: the window is over, so another node may have finished it")
+var errWindowOver = errors.New("dlm: tick skipped: the window is over")
 
 // standby is one call's attempt to become the runner of a tick.
 //

@@ -38,6 +38,7 @@ usage() {
 	local name
 	echo "usage: $0 [--list | --dry-run] [PART...]"
 	echo
+	echo "It needs root, and installs the servers that are missing."
 	echo "Without a name, all parts run:"
 	for name in "${parts[@]}"; do
 		printf '  %-12s%s\n' "$name" "${summaries[$name]}"

@@ -127,3 +127,12 @@ func TestTakeoverRecognizesMinHold(t *testing.T) {
 		})
 	}
 }
+
+// The flags that silence a skipped job in a crontab do not hide one that no host could run.
+func TestTakeoverWarnsOfABlockedJob(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, h *virtualHost) {
+		acquire(t, h.other, "k", nil)
+		h.run("-q -E 0 --takeover 100s")
+		h.expect(0, "warning: --takeover ended before the job could run", logEntry{"dlm exits", 99*sec - ms})
+	})
+}

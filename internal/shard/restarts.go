@@ -7,7 +7,7 @@ import (
 
 // These durations are in TTLs, because a crash leaves a member's shards idle for about one.
 const (
-	maxJoinDelay  = 8
+	MaxJoinDelay  = 8
 	shortLife     = 16 // a process that lives longer costs its shards little
 	restartMemory = 24 // how long the delay outlasts the last short life
 )
@@ -68,7 +68,7 @@ func (r *Restarts) Observe(now time.Time, present []Entry) {
 			continue
 		}
 		if slices.ContainsFunc(r.ended, func(earlier life) bool { return l.follows(earlier, r.TTL) }) {
-			r.delay = max(r.delay, min(2*l.length(), maxJoinDelay*r.TTL))
+			r.delay = max(r.delay, min(2*l.length(), MaxJoinDelay*r.TTL))
 		}
 		r.ended = append(r.ended, l)
 	}
@@ -79,10 +79,11 @@ func (r *Restarts) Observe(now time.Time, present []Entry) {
 func (r *Restarts) Delay() time.Duration { return r.delay }
 
 // JoinDelay returns how long a process with this many shards must stay up before it joins. It
-// need not wait if it may replace a member that leaves, if no member is healthy, or if it
-// is going to be refused.
+// need not wait if it may replace a member that leaves, if every member has a failing shard,
+// or if it is going to be refused.
 func (r Roster) JoinDelay(shards int) time.Duration {
-	if len(r.healthy(shards)) == 0 {
+	runsAll := func(e Entry) bool { return e.Shards == shards && !e.Failing && len(e.Offers) == 0 }
+	if !slices.ContainsFunc(r, runsAll) {
 		return 0
 	}
 	var delay time.Duration

@@ -123,15 +123,11 @@ func (r Roster) Staying(shards int) []Name {
 	return names
 }
 
-// healthy returns the staying members that are not failing.
-func (r Roster) healthy(shards int) []Name {
-	return slices.DeleteFunc(slices.Clone(r), func(e Entry) bool { return e.Failing }).Staying(shards)
-}
-
 // Sharing returns the members among which the shards are divided, oldest first. Those are the
 // healthy ones. If all members fail, the cause is probably outside them, and all keep their shares.
 func (r Roster) Sharing(shards int) []Name {
-	if healthy := r.healthy(shards); len(healthy) > 0 {
+	working := slices.DeleteFunc(slices.Clone(r), func(e Entry) bool { return e.Failing })
+	if healthy := working.Staying(shards); len(healthy) > 0 {
 		return healthy
 	}
 	return r.Staying(shards)

@@ -29,14 +29,15 @@ type member struct {
 	leave    context.CancelFunc
 
 	mu       sync.Mutex
-	jobs     map[string]*job // those that run, by key
-	joined   bool            // the store has responded, and the group has begun to run
-	fatal    error           // why no further command may start
-	reported time.Time       // when a failure of the store was last reported
+	jobs     map[string]*job   // those that run, by key
+	failed   map[string]string // the names of the shards whose last command has failed, by key
+	joined   bool              // the store has responded, and the group has begun to run
+	fatal    error             // why no further command may start
+	reported time.Time         // when a failure of the store was last reported
 }
 
 func newMember(req *request, cmd *Command) *member {
-	m := &member{request: req, cmd: cmd, jobs: make(map[string]*job)}
+	m := &member{request: req, cmd: cmd, jobs: make(map[string]*job), failed: make(map[string]string)}
 	req.name = "the shard group " + display.Quote(req.key)
 	req.observer, req.obtain = m, m.prepare
 	return m
@@ -55,6 +56,9 @@ func (m *member) run(ctx context.Context) error {
 			return err
 		}
 		m.file, shards = file, len(file.names)
+	}
+	if shards == 0 {
+		m.out.Say("warning: %s lists no shards yet", display.Quote(m.cmd.ShardFile))
 	}
 	if err := m.acquire(ctx); err != nil {
 		return beforeStart(err)
@@ -139,7 +143,7 @@ func (m *member) explain(ctx context.Context, err error) error {
 		return fatal
 	}
 	if f, ok := errors.AsType[*failure.Error](err); ok {
-		return f.WithMessage("a shard's command keeps failing, so this member has left %s", m.name)
+		return f.WithMessage("a shard's command keeps failing, so this member has left %s (see --max-failures)", m.name)
 	}
 	if err == nil || errors.Is(err, dlm.ErrInvalid) {
 		return connect.StoreError(ctx, m.env.Store, err)
@@ -171,6 +175,7 @@ func (m *member) work(ctx context.Context, name string) error {
 	}
 	if code := j.exitCode(); code != 0 {
 		m.out.Say("the command for %s exited with %d", j.name, code)
+		m.noteFailure(j)
 		return &failure.Error{Kind: failure.CommandFailed, Status: code}
 	}
 	return nil
@@ -229,8 +234,15 @@ func (m *member) register(j *job) bool {
 	defer m.mu.Unlock()
 	if m.fatal == nil {
 		m.jobs[j.key] = j
+		delete(m.failed, j.key)
 	}
 	return m.fatal == nil
+}
+
+func (m *member) noteFailure(j *job) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.failed[j.key] = j.name
 }
 
 func (m *member) unregister(j *job) {
@@ -254,7 +266,10 @@ func (m *member) broadcast(sig os.Signal) {
 // Observe implements [dlm.Observer]. It passes each event to the job of its key.
 func (m *member) Observe(e dlm.Event) {
 	m.mu.Lock()
-	j := m.jobs[e.Key]
+	j, failed := m.jobs[e.Key], m.failed[e.Key]
+	if e.Kind == dlm.EventReleased || e.Kind == dlm.EventLost {
+		delete(m.failed, e.Key)
+	}
 	// The group retries without limit, so a lasting failure is reported once a minute.
 	refusedName := e.Kind == dlm.EventShardFailed && errors.Is(e.Err, dlm.ErrInvalid)
 	report := (e.Kind == dlm.EventStoreError || refusedName) && m.joined && time.Since(m.reported) >= time.Minute
@@ -266,7 +281,10 @@ func (m *member) Observe(e dlm.Event) {
 		m.out.Say("warning: a request to %v failed: %s; retrying", m.env.Store, display.PlainError(e.Err))
 	}
 	if e.Kind == dlm.EventAcquired && shard.IsWaiting(e.Value) {
-		m.out.Notice("members of %s keep restarting, so this one gets its share after it has stayed up for a while", m.name)
+		m.out.Notice("members of %s keep restarting, so this one waits up to %v for its share", m.name, shard.MaxJoinDelay*e.TTL)
+	}
+	if e.Kind == dlm.EventReleased && failed != "" {
+		m.out.Notice("gave up %s, whose command fails here", failed)
 	}
 	if j != nil {
 		j.Observe(e)

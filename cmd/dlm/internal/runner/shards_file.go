@@ -52,7 +52,7 @@ func (f *shardFile) follow(ctx context.Context, out *display.Messenger) {
 		case err != nil:
 			out.Say("warning: --shard-file: %s; keeping the last list", display.PlainError(err))
 		case applied:
-			out.Notice("%s now lists %d shards", display.Quote(f.path), len(f.names))
+			out.Notice("%s has changed; the number of shards is %d", display.Quote(f.path), len(f.names))
 		}
 	}
 }
@@ -99,7 +99,7 @@ func (f *shardFile) apply(contents [][]byte) error {
 // parseShardNames returns the distinct names in a text with one on each line. It drops what
 // editors add around a name, because the same shard must have the same key on every host.
 func parseShardNames(text string) ([]string, error) {
-	if !utf8.ValidString(text) {
+	if !utf8.ValidString(text) || strings.Contains(text, "\x00") { // UTF-16 has zero bytes
 		return nil, errors.New("the text is not UTF-8; save the file in that encoding")
 	}
 	text = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)

@@ -76,6 +76,9 @@ func (j *job) explainSkip(err error, seen sharing.Tick) error {
 		return failure.Errorf(failure.Unavailable, "%v granted no lock before --takeover ended: %s", j.env.Store, held.Reason)
 	case isHeld && seen == sharing.Blocked:
 		held.Reason = "--takeover ended before the job could run"
+		if j.want.HideConflict { // unlike other conflicts, this one may mean that no host has run the job
+			j.out.Say("warning: %s: %s is held by %s", held.Reason, j.name, display.Quote(held.Holder))
+		}
 	case isHeld && seen == sharing.Finished:
 		held.Reason = "that run has finished"
 	case isHeld && seen == sharing.Running:
