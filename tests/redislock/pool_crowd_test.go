@@ -12,13 +12,19 @@ import (
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
-// 100 callers on ten managers have 100 items within 2s.
+// 100 callers have 100 items within 2s, whether or not they share managers.
 func TestPoolCrowdOnDistantRedis(t *testing.T) {
+	for _, n := range []int{1, 10, 100} {
+		t.Run("managers="+strconv.Itoa(n), func(t *testing.T) { testPoolCrowd(t, n) })
+	}
+}
+
+func testPoolCrowd(t *testing.T, managerCount int) {
 	proxy := servers.StartProxy(t, servers.StartRedis(t, nil).Addr())
 	proxy.Delay(servers.Down, 10*time.Millisecond)
 	var items []string
 	var managers []*dlm.Manager
-	for range 10 {
+	for range managerCount {
 		m, err := dlmurl.Open(t.Context(), "redis://"+proxy.Addr(), nil)
 		if err != nil {
 			t.Fatal(err)
