@@ -126,9 +126,10 @@ func (h *Health) Ended(now time.Time, shard string, outcome Outcome) {
 func (h *Health) Passed(now time.Time, shard string) {
 	c := h.of(shard)
 	c.passes++
-	backoff := lease.Exponential(minAvoidPolls*h.poll, maxAvoidPolls*h.poll, c.passes)
 	slow := min(avoidFactor*c.lastFailure, maxSlowAvoidPolls*h.poll)
-	c.avoidUntil = now.Add(max(backoff, slow))
+	first := max(minAvoidPolls*h.poll, slow)
+	limit := max(maxAvoidPolls*h.poll, slow)
+	c.avoidUntil = now.Add(lease.Exponential(first, limit, c.passes))
 }
 
 // Overran records that a call may still be running although its shard has been given up.
