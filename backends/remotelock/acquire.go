@@ -17,6 +17,7 @@ func (b *Backend) claim(ctx context.Context, step *dlmv1.Step, reqs ...driver.Re
 	}
 	leases, err := b.step(ctx, step, apiconv.Map(reqs, func(r driver.Request) string { return r.Owner })...)
 	if err != nil {
+		b.pause.observe(err)
 		return nil, err
 	}
 	if !slices.EqualFunc(leases, reqs, func(l driver.Lease, r driver.Request) bool {

@@ -27,6 +27,7 @@ type Backend struct {
 	releases *flow.Batcher[*call] // while the batcher has a backlog
 	renewals *flow.Batcher[*call]
 	reads    chan struct{} // has an element for each read in progress
+	pause    pauseWarner
 
 	mu        sync.Mutex
 	acquiring map[string][]*call // unfinished acquisitions, by owner
@@ -61,6 +62,7 @@ func New(ctx context.Context, endpoints []string, opts *Options) (*Backend, erro
 	}
 	b := newBackend(nodes, n.info)
 	b.props.TokenOffset = options.TokenOffset
+	b.pause.logger = options.Logger
 	return b, nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"log/slog"
 	"net"
 	"path"
 	"strings"
@@ -44,6 +45,9 @@ type Options struct {
 	// TokenOffset is added to the store's fencing tokens, so that they continue above those
 	// of an earlier store. From 0 to 9e15; see [driver.Properties.TokenOffset].
 	TokenOffset int64
+	// Logger receives a warning each minute while the cluster refuses requests because
+	// its grants are paused. Defaults to [slog.Default].
+	Logger *slog.Logger
 }
 
 // settings are options with their defaults.

@@ -1,6 +1,7 @@
 package daemon_test
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -74,4 +75,18 @@ func TestPackagedNodeOnAnEmptyVolumePauses(t *testing.T) {
 	must(t, os.RemoveAll(volume))
 	start().signal(syscall.SIGKILL).wait(-1)
 	endPause(start().cli) // the pause survives a restart
+}
+
+func TestWaitingCommandsWarnOfThePause(t *testing.T) {
+	t.Parallel()
+	n := serve(t, "--pause-if-empty").ready()
+	var waiters []*process
+	for i, flags := range []string{"", "--quiet", "--wait=1h", "--shared", "--slots=2", "--any=a,b", "--shards=2", "--min-hold=1h", "--takeover=1h"} {
+		// With this timeout, no command reports the pause by giving up.
+		command := fmt.Sprintf("run --connect-timeout=1h %s k%d -- true", flags, i)
+		waiters = append(waiters, n.cli(strings.Fields(command)...))
+	}
+	for _, waiter := range append(waiters, n.cli("acquire", "--connect-timeout=1h", "k")) {
+		waiter.stderr.Await(t, "grants are paused.*shorten-pause")
+	}
 }
