@@ -5,6 +5,10 @@
 #   server.crt, server.key  for the DNS name dlm-client.NAMESPACE.svc
 #   peer.crt, peer.key      for the DNS name dlm-peer, as server and as client
 #   ca.crt, clients.yaml
+#
+# Pods cannot tell new volumes from lost ones, so a new cluster grants nothing for max-ttl
+# (a day). After the first installation, and only then, end that pause as the runbook shows:
+#   dlm cluster shorten-pause 0s
 apiVersion: v1
 kind: Service
 metadata:

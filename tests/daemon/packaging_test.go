@@ -61,6 +61,66 @@ func TestDockerfileDefaultCommand(t *testing.T) {
 	run([]string{"DLM_SERVE_CLIENTS_FILE=" + daemontest.File(t, daemontest.Client("a"))}, check...).wait(78, "beyond loopback")
 }
 
+// container is a printed `docker run` command, with directories in the place of its volumes.
+type container struct {
+	env, args []string
+	addr      string
+	volumes   map[string]string // directories, by the volume's name
+}
+
+// containerOf parses the `docker run` command in a page or a comment.
+func containerOf(t *testing.T, text string) *container {
+	text = regexp.MustCompile(`\\\n#?`).ReplaceAllString(text, "")
+	options, args, _ := strings.Cut(directive(t, text, `[# ]*docker run `), " dlm serve ")
+	c := &container{addr: freeAddr(t), volumes: make(map[string]string)}
+	image := packaged(t, "Dockerfile")
+	env := directive(t, image, "ENV ")
+	for _, match := range regexp.MustCompile(`-e (\S+)`).FindAllStringSubmatch(options, -1) {
+		env += " " + match[1]
+	}
+	places := []string{":7420", c.addr}
+	for _, match := range regexp.MustCompile(`-v (\S+):(\S+)`).FindAllStringSubmatch(options, -1) {
+		name, path := match[1], match[2]
+		wantText(t, directive(t, image, "RUN adduser "), " "+path) // a new volume gets the owner of the image's directory
+		c.volumes[name] = t.TempDir()
+		places = append(places, path, c.volumes[name])
+	}
+	c.env = strings.Fields(strings.NewReplacer(places...).Replace(env))
+	c.args = strings.Fields("serve " + args + " " + servers.DLMSlowCommits)
+	return c
+}
+
+// run starts a new container, which keeps nothing of an earlier one but the volumes.
+func (c *container) run(t *testing.T) *node {
+	p := spawn(t, c.env, dlmPath, c.args...)
+	p.stderr.Await(t, "msg=serving")
+	return (&node{p, c.addr}).ready()
+}
+
+func TestDockerRecipeGrantsUntilItLosesItsData(t *testing.T) {
+	t.Parallel()
+	for _, file := range []string{"packaging/Dockerfile", "docs/daemon.md"} {
+		t.Run(file, func(t *testing.T) {
+			t.Parallel()
+			c := containerOf(t, readFile(t, "../..", file))
+			client := cli(t, "dlm://"+strings.Replace(c.addr, "127.0.0.1", "localhost", 1)+"?timeout=30s")
+			n := c.run(t)
+			client("acquire", "--ttl=10m", "held").wait(0)
+			n.signal(syscall.SIGKILL).wait(-1)
+
+			n = c.run(t)
+			client("run", "--no-wait", "held", "--", "true").wait(75)
+			client("run", "--no-wait", "free", "--", "true").wait(0)
+			n.signal(syscall.SIGKILL).wait(-1)
+
+			must(t, os.RemoveAll(c.volumes["dlm"]))
+			must(t, os.Mkdir(c.volumes["dlm"], 0o700))
+			c.run(t)
+			endPause(client)
+		})
+	}
+}
+
 func TestKubernetesServices(t *testing.T) {
 	type manifest struct {
 		Kind     string
