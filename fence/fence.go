@@ -28,6 +28,15 @@
 // An accepted token stays recorded even if the write fails, unless both are in a
 // transaction that is rolled back.
 //
+// # Paused holders
+//
+// A holder can also pause in the middle of a guarded write, and the next holder
+// must wait for that write. A higher token proves that the earlier lock has ended.
+// After a grace period of 5s, the PostgreSQL guards therefore end the stale
+// transaction, [Memory] cancels the stale function's context, and [Handler] aborts
+// its request. Every guard gives up with [ErrBlocked] after 30s. [SQLOptions] and
+// [MemoryOptions] can change these times. A Redis script cannot be paused by its client.
+//
 // # Limits
 //
 //   - The check and the write must be atomic, because a process can pause between
@@ -98,7 +107,8 @@ type Guard interface {
 	// Do calls fn if token is not lower than the highest accepted for the
 	// resource, and returns fn's error. Other calls for the resource wait until fn
 	// returns. Without calling fn, Do returns an error that matches [ErrStale] for a
-	// stale token, [dlm.ErrInvalid] for an invalid argument, or the context's cause.
+	// stale token, [ErrBlocked] if it has waited too long, [dlm.ErrInvalid] for an
+	// invalid argument, or the context's cause.
 	//
 	// If fn was called and Do returns an error other than fn's, the outcome of the
 	// write is unknown.

@@ -45,8 +45,9 @@ const (
 // All writers must use WriteFile, on a local file system. The path must not be a
 // symbolic link. Hard links keep the old contents.
 //
-// ctx limits the wait for other writers, which polls at least every 20ms and is
-// not fair. A process that pauses during a write blocks the others.
+// The wait for other writers polls at least every 20ms and is not fair. A process
+// that pauses during a write blocks the others, which fail with [ErrBlocked] after
+// 30s, unless ctx ends first.
 //
 // The error matches [ErrStale] for a stale token, with the path as the resource.
 // It matches [dlm.ErrInvalid] for an invalid argument, including a path that is
@@ -126,6 +127,8 @@ func (w *fileWriter) lock(ctx context.Context) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
+	ctx, cancel := limitWait(ctx, w.path, defaultMaxWait)
+	defer cancel()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for pause := minFilePause; ; pause = min(2*pause, maxFilePause) {

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
+	"time"
 
 	"github.com/go-dlm/dlm"
 )
@@ -95,9 +96,10 @@ type HandlerOptions struct {
 //   - 503 Service Unavailable: the guard failed, for example because the
 //     request's context ended while it waited.
 //
-// Work that continues after next returns is not guarded. A slow client blocks the
-// resource, so set the server's timeouts. A [*Memory] guard is correct only for a
-// single server with its data in memory; otherwise use [ReadHeader].
+// Work that continues after next returns is not guarded. If the guard cancels a
+// request for a higher token, as [*Memory] does, reading its body and writing its
+// response fail, so that a paused client cannot keep the resource. A Memory guard is
+// correct only for a single server with its data in memory; otherwise use [ReadHeader].
 //
 // If the guard fails after next has returned, the outcome is unknown and the
 // connection is aborted. Handler panics if guard or next is nil. Nil options mean
@@ -133,6 +135,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	served := false
 	err = h.guard.Do(r.Context(), resource, token, func(ctx context.Context) error {
 		served = true
+		defer abortWhenStale(ctx, w)()
 		h.next.ServeHTTP(w, r.WithContext(ctx))
 		return nil
 	})
@@ -142,6 +145,27 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		panic(http.ErrAbortHandler)
 	default:
 		WriteError(w, err)
+	}
+}
+
+// abortWhenStale fails the reads and writes of a request when a higher token cancels
+// ctx. The handler must call stop before it returns.
+func abortWhenStale(ctx context.Context, w http.ResponseWriter) (stop func()) {
+	done := make(chan struct{})
+	prevent := context.AfterFunc(ctx, func() {
+		defer close(done)
+		if !errors.Is(context.Cause(ctx), ErrStale) {
+			return
+		}
+		// If w has no deadlines, the next holder's wait still ends after MaxWait.
+		control, past := http.NewResponseController(w), time.Unix(1, 0)
+		_ = control.SetWriteDeadline(past)
+		_ = control.SetReadDeadline(past)
+	})
+	return func() {
+		if !prevent() {
+			<-done
+		}
 	}
 }
 

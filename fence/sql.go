@@ -1,12 +1,16 @@
 package fence
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
 	"fmt"
 	"regexp"
 	"strings"
+	"time"
+
+	"github.com/go-dlm/dlm/internal/fencetable"
 )
 
 // Dialect is a kind of SQL.
@@ -14,7 +18,7 @@ type Dialect int
 
 // The dialects.
 const (
-	// PostgreSQL is PostgreSQL 9.5 or newer.
+	// PostgreSQL is PostgreSQL 9.6 or newer.
 	PostgreSQL Dialect = iota + 1
 	// SQLite is SQLite 3.24 or newer.
 	SQLite
@@ -47,6 +51,15 @@ type SQLOptions struct {
 	// Without a schema, the name follows the transaction's search_path or USE, like
 	// the names of your own tables. Give one if writers of the same data differ in that.
 	Table string
+	// MaxWait limits how long a check waits for other transactions. It then fails
+	// with [ErrBlocked]. Defaults to 30s; a negative value means no limit.
+	MaxWait time.Duration
+	// Grace is how long a check waits for a transaction with a lower token, before
+	// it has PostgreSQL end that transaction's session. Half of the session's
+	// lock_timeout or statement_timeout applies if that is shorter. Defaults to 5s.
+	// With a negative value, the guard ends no session, and its own are not ended.
+	// Other dialects ignore it.
+	Grace time.Duration
 }
 
 // SQL guards writes in database transactions. Its table must be in the same
@@ -55,7 +68,10 @@ type SQLOptions struct {
 // A row with its own token column needs no guard; see [Affected].
 type SQL struct {
 	dialect               Dialect
+	table                 string // quoted
 	schema, admit, lookUp string
+	tryTurn               string // empty unless stale transactions are ended
+	maxWait, grace        time.Duration
 }
 
 // Tx is a transaction, such as [*sql.Tx]. The guard never calls Commit or
@@ -101,10 +117,10 @@ var tableName = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,62}(\.[a-z_][a-z0-9_]{0,6
 // defaults. The error matches [dlm.ErrInvalid] if the dialect or the table name
 // is invalid.
 func NewSQL(dialect Dialect, opts *SQLOptions) (*SQL, error) {
-	table := "dlm_fence"
-	if opts != nil && opts.Table != "" {
-		table = opts.Table
+	if opts == nil {
+		opts = &SQLOptions{}
 	}
+	table := cmp.Or(opts.Table, fencetable.Name)
 	if !tableName.MatchString(table) {
 		return nil, invalidf("Table is %q, must be a lowercase name or schema.name", table)
 	}
@@ -113,23 +129,25 @@ func NewSQL(dialect Dialect, opts *SQLOptions) (*SQL, error) {
 		quote = "`"
 	}
 	table = quote + strings.ReplaceAll(table, ".", quote+"."+quote) + quote
-	g := &SQL{dialect: dialect}
+	g := &SQL{dialect: dialect, table: table, maxWait: opts.MaxWait, grace: cmp.Or(opts.Grace, defaultGrace)}
 	// A row that is there is locked until the transaction ends, also if its token
 	// stays as it is; so a higher token waits until the write is done.
 	switch dialect {
 	case PostgreSQL:
-		g.schema = "CREATE TABLE IF NOT EXISTS " + table + " (resource bytea PRIMARY KEY, token bigint NOT NULL)"
+		g.schema = "CREATE TABLE IF NOT EXISTS " + table + fencetable.PostgreSQL
 		g.admit = "INSERT INTO " + table + " AS f (resource, token) VALUES ($1, $2) " +
 			"ON CONFLICT (resource) DO UPDATE SET token = excluded.token WHERE f.token <= excluded.token"
 		g.lookUp = "SELECT token FROM " + table + " WHERE resource = $1"
+		if g.grace > 0 {
+			g.tryTurn = fmt.Sprintf(tryTurnSQL, table, maxTurns)
+		}
 	case SQLite:
-		g.schema = "CREATE TABLE IF NOT EXISTS " + table + " (resource BLOB PRIMARY KEY, token INTEGER NOT NULL) WITHOUT ROWID"
+		g.schema = "CREATE TABLE IF NOT EXISTS " + table + fencetable.SQLite
 		g.admit = "INSERT INTO " + table + " AS f (resource, token) VALUES (?, ?) " +
 			"ON CONFLICT (resource) DO UPDATE SET token = excluded.token WHERE f.token <= excluded.token"
 		g.lookUp = "SELECT token FROM " + table + " WHERE resource = ?"
 	case MySQL:
-		g.schema = "CREATE TABLE IF NOT EXISTS " + table +
-			" (resource VARBINARY(512) NOT NULL PRIMARY KEY, token BIGINT NOT NULL) ENGINE=InnoDB"
+		g.schema = "CREATE TABLE IF NOT EXISTS " + table + fencetable.MySQL
 		g.admit = "INSERT INTO " + table + " (resource, token) VALUES (?, ?) " +
 			"ON DUPLICATE KEY UPDATE token = GREATEST(token, VALUES(token))"
 		// The newest version, which a plain SELECT need not see.
@@ -142,7 +160,8 @@ func NewSQL(dialect Dialect, opts *SQLOptions) (*SQL, error) {
 
 // Schema returns the statement that creates the table if it does not exist. Run
 // it in a migration rather than at startup: in PostgreSQL it can fail when two
-// sessions run it concurrently.
+// sessions run it concurrently. The command dlm schema apply creates the default
+// table in the database of the locks.
 //
 // The table has one row per resource. Do not delete a row while a process could
 // still write with an old token.
@@ -153,14 +172,21 @@ func (g *SQL) Schema() string { return g.schema }
 // the resource wait until the transaction ends. The commit records the token, and
 // can still fail.
 //
-// Keep the transaction short. A process that pauses inside it blocks the next
-// holder until it resumes or the database ends its session (in PostgreSQL, after
-// idle_in_transaction_session_timeout).
+// A process can pause inside its transaction. In PostgreSQL, the next holder's check
+// then ends that session after [SQLOptions.Grace], and proceeds. A transaction is
+// never ended for a token that is not higher than its own, however long it takes.
+// The next holder needs the same role or pg_signal_backend, and the resource must be
+// among the first 16 that each transaction has checked.
 //
-// The error matches [ErrStale] if a higher token has been accepted, and
-// [dlm.ErrInvalid] if an argument is invalid. Other errors come from the database.
-// After a serialization failure, SQLITE_BUSY or a MySQL deadlock, retry the whole
-// transaction.
+// Otherwise the check fails after [SQLOptions.MaxWait], or the database's own lock
+// timeout. To have the server end a paused transaction, add
+// idle_write_transaction_timeout=SECONDS to a MariaDB DSN, or wait_timeout=SECONDS
+// to a MySQL one.
+//
+// The error matches [ErrStale] if a higher token has been accepted, [ErrBlocked]
+// after MaxWait, and [dlm.ErrInvalid] if an argument is invalid. Other errors come
+// from the database. After a serialization failure, SQLITE_BUSY or a MySQL deadlock,
+// retry the whole transaction.
 //
 // Check is correct at every isolation level. At MySQL's READ UNCOMMITTED, the
 // transaction's own reads may still be dirty.
@@ -182,6 +208,21 @@ func (g *SQL) CheckWith(ctx context.Context, tx Executor, resource string, token
 		return invalidf("context is nil")
 	case tx == nil:
 		return invalidf("transaction is nil")
+	}
+	wait, cancel := limitWait(ctx, resource, g.maxWait)
+	defer cancel()
+	err := g.check(wait, tx, resource, token)
+	if err != nil && !errors.Is(err, ErrStale) && errors.Is(context.Cause(wait), ErrBlocked) {
+		return context.Cause(wait)
+	}
+	return err
+}
+
+func (g *SQL) check(ctx context.Context, tx Executor, resource string, token int64) error {
+	if g.tryTurn != "" {
+		if err := g.takeTurn(ctx, tx, resource, token); err != nil {
+			return err
+		}
 	}
 	rows, err := tx.Exec(ctx, g.admit, []byte(resource), token)
 	if err != nil {
@@ -210,7 +251,7 @@ func (g *SQL) CheckWith(ctx context.Context, tx Executor, resource string, token
 // Statement returns the statement that [SQL.Check] executes, for callers that run
 // it themselves. Run it in the transaction that writes, and pass its row count to
 // [Affected]. Roll back if either fails. [SQL.CheckWith] does all that, and also
-// reports the highest token.
+// reports the highest token and limits the wait for a paused holder.
 //
 // The error matches [dlm.ErrInvalid] if an argument is invalid. For MySQL, which
 // needs two statements, it matches [errors.ErrUnsupported].

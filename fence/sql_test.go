@@ -101,7 +101,10 @@ type stubExecutor struct {
 
 func (s stubExecutor) Exec(context.Context, string, ...any) (int64, error) { return s.rows, s.execErr }
 
-func (s stubExecutor) QueryInt64(context.Context, string, ...any) (int64, error) {
+func (s stubExecutor) QueryInt64(_ context.Context, query string, _ ...any) (int64, error) {
+	if strings.Contains(query, "advisory") {
+		return 1, nil // no other transaction has the turn
+	}
 	return s.highest, s.queryErr
 }
 

@@ -14,8 +14,8 @@ import (
 	"github.com/go-dlm/dlm/fence/pgxfence"
 )
 
-// The tables of pglock and of the guard must exist. The program in
-// examples/payment creates them.
+// The tables of pglock and of the guard must exist. The command dlm schema apply
+// creates them.
 //
 //lint:ignore testableexamples it needs a database
 func ExampleGuard_Do() {
@@ -35,10 +35,10 @@ func ExampleGuard_Do() {
 		log.Fatal(err)
 	}
 
-	err = dlm.WithDistributedLock(ctx, m, "payment:42", 30*time.Second, func(ctx context.Context) error {
+	err = dlm.WithDistributedLock(ctx, m, "order:42", 30*time.Second, func(ctx context.Context) error {
 		lock := dlm.LockFromContext(ctx)
 		return guard.Do(ctx, pool, lock.Key, lock.Token, func(tx pgx.Tx) error {
-			_, err := tx.Exec(ctx, "UPDATE payment SET state = 'charged' WHERE id = 42")
+			_, err := tx.Exec(ctx, "UPDATE orders SET state = 'packed' WHERE id = 42")
 			return err
 		})
 	})

@@ -39,7 +39,7 @@ func New(opts *fence.SQLOptions) (*Guard, error) {
 }
 
 // Schema returns the statement that creates the guard's table. Run it in a
-// migration; see [fence.SQL.Schema].
+// migration, or run dlm schema apply; see [fence.SQL.Schema].
 func (g *Guard) Schema() string { return g.sql.Schema() }
 
 // Check checks the token in tx, and locks the resource's record until tx ends.
@@ -47,7 +47,7 @@ func (g *Guard) Schema() string { return g.sql.Schema() }
 // Rolling back to an earlier savepoint undoes the check.
 //
 // A stale token returns a [*fence.StaleError]. [fence.SQL.Check] describes the
-// other errors and the isolation levels.
+// other errors, the isolation levels, and the wait for a paused holder.
 func (g *Guard) Check(ctx context.Context, tx pgx.Tx, resource string, token int64) error {
 	if tx == nil {
 		return errNil("transaction")
@@ -58,6 +58,10 @@ func (g *Guard) Check(ctx context.Context, tx pgx.Tx, resource string, token int
 // Do begins a transaction, checks the token and calls fn. It commits if fn
 // returns nil, and rolls back otherwise. If the token is stale, Do returns a
 // [*fence.StaleError] without calling fn.
+//
+// If an earlier holder is paused inside its transaction, Do ends that transaction
+// after 5s. If it cannot, it fails with [fence.ErrBlocked] after 30s. See
+// [fence.SQLOptions].
 //
 // Do does not retry. To choose the isolation level, begin the transaction
 // yourself and call [Guard.Check].

@@ -41,7 +41,19 @@ func (s *stubTx) Exec(context.Context, string, ...any) (pgconn.CommandTag, error
 	return pgconn.NewCommandTag(s.tag), s.err
 }
 
-func (*stubTx) QueryRow(context.Context, string, ...any) pgx.Row { return failingRow{} }
+func (*stubTx) QueryRow(_ context.Context, query string, _ ...any) pgx.Row {
+	if strings.Contains(query, "advisory") {
+		return uncontendedRow{}
+	}
+	return failingRow{}
+}
+
+type uncontendedRow struct{}
+
+func (uncontendedRow) Scan(dest ...any) error {
+	*dest[0].(*int64) = 1
+	return nil
+}
 
 type failingRow struct{}
 
