@@ -9,6 +9,7 @@ import (
 	"path"
 	"slices"
 	"sync"
+	"sync/atomic"
 )
 
 // exchange is a call that a node has answered.
@@ -37,6 +38,8 @@ func (e exchange) releases() bool { return e.method == "Release" && e.status == 
 type gateway struct {
 	addrs     []string
 	transport http.Transport
+	// denyReleases passes releases on with the token of a client that may only read.
+	denyReleases atomic.Bool
 
 	mu            sync.Mutex
 	lose          func(exchange) bool
@@ -70,6 +73,9 @@ func (g *gateway) forward(w http.ResponseWriter, r *http.Request, node string) b
 		w.Header().Set("Retry-After", "600")
 		w.WriteHeader(http.StatusTooManyRequests)
 		return true
+	}
+	if method == "Release" && g.denyReleases.Load() {
+		r.Header.Set("Authorization", "Bearer "+readerToken)
 	}
 	if method == "List" {
 		request = withLimitOfOne(request)

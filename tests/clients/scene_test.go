@@ -41,6 +41,13 @@ type scene struct {
 // startAgent starts an agent with further environment variables.
 func startAgent(t *testing.T, language agent.Language, env ...string) *agent.Agent {
 	t.Helper()
+	a, _ := startLoggingAgent(t, language, env...)
+	return a
+}
+
+// startLoggingAgent also returns the agent's standard error, which has the client's warnings.
+func startLoggingAgent(t *testing.T, language agent.Language, env ...string) (*agent.Agent, *daemontest.Log) {
+	t.Helper()
 	cmd, err := language.Command()
 	must(t, err)
 	var stderr daemontest.Log
@@ -52,7 +59,7 @@ func startAgent(t *testing.T, language agent.Language, env ...string) *agent.Age
 			t.Logf("the %s agent's output:\n%.4000s", language, &stderr)
 		}
 	})
-	return a
+	return a, &stderr
 }
 
 // key returns a key that no other scene uses.

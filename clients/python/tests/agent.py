@@ -27,6 +27,7 @@ output = threading.Lock()
 clients = {}
 locks = {}  # by handle
 releases = {}  # by handle: how to end the block, and its result
+nested = {}  # by handle: the key that the block tries before it ends, or None
 
 
 def send(message):
@@ -36,7 +37,7 @@ def send(message):
 
 def failure(error):
     kind = next((kind for cls, kind in KINDS.items() if isinstance(error, cls)), "other")
-    return {"error": kind, "message": str(error) or repr(error)}
+    return {"error": kind, "message": str(error) or repr(error), "outcome": dlm.outcome_of(error)}
 
 
 def block(request):
@@ -119,6 +120,7 @@ class Sync:
                 return self.hold(request)
             case "release":
                 wake, released, result = releases.pop(request["lock"])
+                nested[request["lock"]] = request.get("key")
                 released.set()
                 wake.set()
                 reply = result.get()
@@ -155,6 +157,8 @@ class Sync:
                 granted(handle, lock)
                 threading.Thread(target=watch, daemon=True).start()
                 wake.wait()
+                if key := nested.pop(handle, None):
+                    clients[request["client"]].acquire(key, wait=0)
         except Exception as error:
             if lock is None:
                 raise
@@ -196,6 +200,7 @@ class Async:
                 return await self.hold(request)
             case "release":
                 released, result = releases.pop(request["lock"])
+                nested[request["lock"]] = request.get("key")
                 released.set()
                 reply = await result
                 del locks[request["lock"]]
@@ -225,6 +230,8 @@ class Async:
                 except asyncio.CancelledError:
                     report_loss(handle, lock)
                     raise
+                if key := nested.pop(handle, None):
+                    await clients[request["client"]].acquire(key, wait=0)
         except Exception as error:
             if lock is None:
                 raise

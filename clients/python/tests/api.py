@@ -3,6 +3,7 @@
 A new name or optional parameter only adds lines. Anything else that a caller can notice changes one.
 """
 
+import enum
 import inspect
 import re
 import typing
@@ -50,9 +51,13 @@ def describe_class(name, cls):
     for field, annotation in typing.get_type_hints(cls).items():
         if not field.startswith("_"):
             yield f"{name}.{field}: {text(annotation)}"
+    if issubclass(cls, enum.Enum):
+        yield from (f"{name}.{member.name} = {member.value!r}" for member in cls)
     if issubclass(cls, Exception):
         yield from (f"{name} has {attribute}" for attribute in vars(cls("message")))
 
 
 for exported in dlm_client.__all__:
-    print(*describe_class(exported, getattr(dlm_client, exported)), sep="\n")
+    value = getattr(dlm_client, exported)
+    describe = describe_class if inspect.isclass(value) else describe_function
+    print(*describe(exported, value), sep="\n")

@@ -2,12 +2,13 @@ import { randomUUID } from "node:crypto";
 import { abortable, sleep, until } from "./async.js";
 import type { Claim } from "./claim.js";
 import type { Cluster, Lane } from "./cluster.js";
-import { HeldError, InvalidError, LostError, RateLimitedError, UnavailableError } from "./errors.js";
+import { HeldError, InvalidError, LostError, messageOf, RateLimitedError, UnavailableError } from "./errors.js";
 import { Lease } from "./lease.js";
 import { maxLongPollsPerKey } from "./polls.js";
 import type { Prepared } from "./race.js";
 import { type Patience, Retry, retryBudgetMs } from "./retry.js";
 import { Ticket } from "./ticket.js";
+import { type OnOutage, warn } from "./warnings.js";
 import type { LockId, Message, Term, Timing } from "./wire.js";
 import { decodeGrant, decodeTerm, duration, encodeLock, Failure } from "./wire.js";
 
@@ -55,6 +56,7 @@ export class Acquisition {
     private readonly cluster: Cluster,
     private readonly claim: Claim,
     private readonly signal: AbortSignal,
+    private readonly onOutage: OnOutage,
   ) {
     this.#identity = {
       key: claim.key,
@@ -71,7 +73,10 @@ export class Acquisition {
       this.signal.throwIfAborted();
       return accept(granted);
     } catch (error) {
-      if (this.#stored || this.#inFlight) await this.#withdraw();
+      const failure = this.#stored || this.#inFlight ? await this.#withdraw() : "";
+      // An UnavailableError already tells the caller of the outage.
+      if (failure && !(error instanceof UnavailableError))
+        warn(`the request for ${JSON.stringify(this.claim.key)} may remain until it expires: ${failure}`);
       throw error;
     }
   }
@@ -101,6 +106,7 @@ export class Acquisition {
         const patience = this.#patience(failure);
         const pauseMs = retry.next(failure, cluster.running.now(), cluster.nodes.count, cluster.clock.random(), patience);
         if (pauseMs === undefined || (claim.waitMs > 0 && now >= this.#end && retry.failures > 1)) throw failure.error;
+        if (retry.shouldWarn(cluster.running.now(), pauseMs)) this.onOutage(failure.error);
         if (pauseMs > 0) await sleep(cluster.clock, pauseMs, this.signal);
       }
     }
@@ -195,12 +201,14 @@ export class Acquisition {
     return lease.expired(now) ? undefined : { id, lease };
   }
 
-  async #withdraw(): Promise<void> {
+  /** Resolves to the reason why the withdrawal is not confirmed, or to "". */
+  async #withdraw(): Promise<string> {
     const { cluster } = this;
     const withdraw = (): Promise<void> => cluster.free(this.#identity, Math.max(this.claim.ttlMs, retryBudgetMs));
     const first = withdraw();
     // The withdrawal can overtake the interrupted call, which would then queue again.
     if (this.#inFlight) void cluster.track(first.then(() => sleep(cluster.clock, settleMs, cluster.closed)).then(withdraw));
-    await until(cluster.running, cluster.running.now() + withdrawTimeoutMs, first).catch(() => undefined); // what remains lapses
+    const result = first.then(() => "", messageOf);
+    return (await until(cluster.running, cluster.running.now() + withdrawTimeoutMs, result)) ?? "no node responded in time";
   }
 }

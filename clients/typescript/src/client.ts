@@ -7,9 +7,10 @@ import { systemClock } from "./clock.js";
 import { Daemon } from "./daemon.js";
 import { ClosedError, InvalidError, LostError } from "./errors.js";
 import type { Grant } from "./grant.js";
-import { handleOf, type Holding } from "./handle.js";
+import { handleOf, type Holding, releaseAfterWork } from "./handle.js";
 import { serializable } from "./json.js";
 import { acquireAll, Group } from "./multi.js";
+import { type Progress, recordingOutcome } from "./outcome.js";
 import { PoolRequest } from "./pool.js";
 import { readSettings } from "./settings.js";
 import { Standby } from "./standby.js";
@@ -35,6 +36,13 @@ export const backendKey = Symbol("backend");
 
 type Work<L, T> = (lock: L) => T | PromiseLike<T>;
 
+/** What a call has acquired, and the user's view of it. */
+interface Acquired<L> {
+  grants: Grant[];
+  holding: Holding;
+  lock: L;
+}
+
 /** The locks whose functions the current code was called from. */
 const enclosing = new AsyncLocalStorage<Grant[]>();
 
@@ -42,16 +50,20 @@ function refuseFunction(args: unknown[], instead = "withLock or withLocks"): voi
   if (args.some((arg) => typeof arg === "function")) throw new InvalidError(`this method takes no function; use ${instead}`);
 }
 
+/** Acquires a lock that the caller releases. */
+function handOut<L>(args: unknown[], acquire: () => Promise<Acquired<L>>, instead?: string): Promise<L> {
+  return recordingOutcome(async () => {
+    refuseFunction(args, instead);
+    return (await acquire()).lock;
+  });
+}
+
 function requireFunction(fn: unknown): void {
   if (typeof fn !== "function") throw new InvalidError("the last argument must be a function");
 }
 
-function itemLockOf(pool: string, grant: Grant): ItemLock {
-  return handleOf(grant, { ...grant.id, item: grant.id.key.slice(pool.length + 1) });
-}
-
-function multiItemLockOf(pool: string, group: Group): MultiItemLock {
-  return Object.assign(group.handle(), { items: group.grants.map(({ id }) => id.key.slice(pool.length + 1)) });
+function single(grant: Grant): Acquired<Lock> {
+  return { grants: [grant], holding: grant, lock: handleOf(grant, grant.id) };
 }
 
 function daemonAt(url: string | undefined): Daemon {
@@ -82,94 +94,84 @@ export class Client implements AsyncDisposable {
   }
 
   /** Waits for the key, in order of arrival. The signal cancels only the wait. Release the lock, or declare it with `await using`. */
-  async lock(key: string, options: LockOptions = {}, ...extra: never[]): Promise<Lock> {
-    refuseFunction([options, ...extra]);
-    const grant = await this.#acquire(lockClaim(key, options, this.#backend.defaults), options.signal);
-    return handleOf(grant, grant.id);
+  lock(key: string, options: LockOptions = {}, ...extra: never[]): Promise<Lock> {
+    return handOut([options, ...extra], () => this.#acquireKey(key, options));
   }
 
   /** Like lock, but rejects with HeldError if the key is held or has waiters. */
-  async tryLock(key: string, options: TryOptions = {}, ...extra: never[]): Promise<Lock> {
-    refuseFunction([options, ...extra]);
-    checkOptions(options, ["ttlMs", "shared", "permits", "label", "signal"]);
-    return this.lock(key, { ...options, waitMs: 0 });
+  tryLock(key: string, options: TryOptions = {}, ...extra: never[]): Promise<Lock> {
+    return recordingOutcome(async () => {
+      refuseFunction([options, ...extra]);
+      checkOptions(options, ["ttlMs", "shared", "permits", "label", "signal"]);
+      return this.lock(key, { ...options, waitMs: 0 });
+    });
   }
 
   /**
    * Waits for the key, calls fn, and releases the lock when fn has settled. After a loss it rejects with LostError, even
-   * if fn succeeded. If fn failed too, its error is the `cause`.
+   * if fn succeeded. If fn failed too, its error is the `cause`. Pass any error to outcomeOf to learn whether fn ran.
    */
-  async withLock<T>(key: string, options: LockOptions, fn: (lock: Lock) => T | PromiseLike<T>): Promise<T> {
-    return this.#run(lockClaim(key, options, this.#backend.defaults), options.signal, fn);
+  withLock<T>(key: string, options: LockOptions, fn: (lock: Lock) => T | PromiseLike<T>): Promise<T> {
+    return this.#run(fn, () => this.#acquireKey(key, options));
   }
 
   /**
    * Waits for all the keys, up to 64, and holds none if it fails. It takes them in byte order, so callers that name all their
    * keys in one call cannot deadlock. Release the result even after a loss: the other keys are renewed until then.
    */
-  async lockAll(keys: readonly string[], options: MultiOptions = {}, ...extra: never[]): Promise<MultiLock> {
-    refuseFunction([options, ...extra]);
-    return (await this.#acquireAll(keys, options)).handle();
+  lockAll(keys: readonly string[], options: MultiOptions = {}, ...extra: never[]): Promise<MultiLock> {
+    return handOut([options, ...extra], () => this.#acquireAll(keys, options));
   }
 
   /** Like withLock, for the keys of lockAll. */
   withLocks<T>(keys: readonly string[], fn: (locks: MultiLock) => T | PromiseLike<T>): Promise<T>;
   withLocks<T>(keys: readonly string[], options: MultiOptions, fn: (locks: MultiLock) => T | PromiseLike<T>): Promise<T>;
-  async withLocks<T>(keys: readonly string[], ...rest: [Work<MultiLock, T>] | [MultiOptions, Work<MultiLock, T>]): Promise<T> {
+  withLocks<T>(keys: readonly string[], ...rest: [Work<MultiLock, T>] | [MultiOptions, Work<MultiLock, T>]): Promise<T> {
     const [options, fn] = rest.length === 1 ? [{}, ...rest] : rest;
-    requireFunction(fn);
-    const group = await this.#acquireAll(keys, options);
-    return this.#section(group.grants, group, group.handle(), fn);
+    return this.#run(fn, () => this.#acquireAll(keys, options));
   }
 
   /**
    * Waits for any one of a pool's 1 to 256 items. It takes the first free one of the list; if all are held, callers with the
    * same items are served in order of arrival. Use the keys POOL and POOL/queue-HASH for nothing else: they are queues.
    */
-  async lockAny(pool: string, items: readonly string[], options: MultiOptions = {}, ...extra: never[]): Promise<ItemLock> {
-    refuseFunction([options, ...extra], "withAnyLock");
-    return itemLockOf(pool, await this.#acquireAny(pool, items, options));
+  lockAny(pool: string, items: readonly string[], options: MultiOptions = {}, ...extra: never[]): Promise<ItemLock> {
+    return handOut([options, ...extra], () => this.#acquireAny(pool, items, options), "withAnyLock");
   }
 
   /** Like withLock, for an item of lockAny. */
-  async withAnyLock<T>(
+  withAnyLock<T>(
     pool: string,
     items: readonly string[],
     options: MultiOptions,
     fn: (lock: ItemLock) => T | PromiseLike<T>,
   ): Promise<T> {
-    requireFunction(fn);
-    const grant = await this.#acquireAny(pool, items, options);
-    return this.#section([grant], grant, itemLockOf(pool, grant), fn);
+    return this.#run(fn, () => this.#acquireAny(pool, items, options));
   }
 
   /**
    * Like lockAny, but takes `count` items, up to 64, or none. Callers that take all their items in one call cannot deadlock.
    * Release the result even after a loss: the other items are renewed until then.
    */
-  async lockItems(
+  lockItems(
     pool: string,
     items: readonly string[],
     count: number,
     options: MultiOptions = {},
     ...extra: never[]
   ): Promise<MultiItemLock> {
-    refuseFunction([options, ...extra], "withItems");
-    const group = new Group(await this.#acquireItems(pool, items, count, options));
-    return multiItemLockOf(pool, group);
+    return handOut([options, ...extra], () => this.#acquireSeveral(pool, items, count, options), "withItems");
   }
 
   /** Like withLock, for the items of lockItems. */
-  async withItems<T>(
+  withItems<T>(
     pool: string,
     items: readonly string[],
     count: number,
     options: MultiOptions,
     fn: (locks: MultiItemLock) => T | PromiseLike<T>,
   ): Promise<T> {
-    requireFunction(fn);
-    const group = new Group(await this.#acquireItems(pool, items, count, options));
-    return this.#section(group.grants, group, multiItemLockOf(pool, group), fn);
+    return this.#run(fn, () => this.#acquireSeveral(pool, items, count, options));
   }
 
   /**
@@ -177,8 +179,8 @@ export class Client implements AsyncDisposable {
    * another call runs the job or began it less than minHoldMs ago. It settles when fn has; the rest of the hold outlasts the
    * client and the process.
    */
-  async once<T>(key: string, options: OnceOptions, fn: (lock: Lock) => T | PromiseLike<T>): Promise<T> {
-    return this.#run(onceClaim(key, options, this.#backend.defaults), options.signal, fn);
+  once<T>(key: string, options: OnceOptions, fn: (lock: Lock) => T | PromiseLike<T>): Promise<T> {
+    return this.#run(fn, () => this.#acquire(onceClaim(key, options, this.#backend.defaults), options.signal));
   }
 
   /**
@@ -186,18 +188,20 @@ export class Client implements AsyncDisposable {
    * so it must be safe to repeat. A standby rejects with HeldError when the run has finished, or at the end of the window.
    * LostError means that a standby may run the job again.
    */
-  async takeover<T>(key: string, options: TakeoverOptions, fn: (lock: Lock) => T | PromiseLike<T>): Promise<T> {
-    const tick = takeoverClaim(key, options, this.#backend.defaults);
-    requireFunction(fn);
-    const grant = await this.#withSignal(options.signal, ({ signal }) => new Standby(this.#backend, tick).run(signal));
-    return this.#section([grant], grant, handleOf(grant, grant.id), async (lock) => {
-      grant.windowMs = tick.windowMs;
-      try {
-        return await fn(lock);
-      } catch (error) {
-        if (tick.retryFailed || options.signal?.aborted) grant.windowMs = 0;
-        throw error;
-      }
+  takeover<T>(key: string, options: TakeoverOptions, fn: (lock: Lock) => T | PromiseLike<T>): Promise<T> {
+    return recordingOutcome(async (progress) => {
+      const tick = takeoverClaim(key, options, this.#backend.defaults);
+      requireFunction(fn);
+      const grant = await this.#withSignal(options.signal, ({ signal }) => new Standby(this.#backend, tick).run(signal));
+      return this.#section(single(grant), progress, async (lock) => {
+        grant.windowMs = tick.windowMs;
+        try {
+          return await fn(lock);
+        } catch (error) {
+          if (tick.retryFailed || options.signal?.aborted) grant.windowMs = 0;
+          throw error;
+        }
+      });
     });
   }
 
@@ -205,8 +209,8 @@ export class Client implements AsyncDisposable {
    * Serves one term: waits until this node is elected, calls fn as withLock does, and resigns. The lock's token is the term.
    * Go programs that campaign on the same key take part in the same election.
    */
-  async lead<T>(key: string, options: LeadOptions, fn: (lock: Lock) => T | PromiseLike<T>): Promise<T> {
-    return this.#run(leadClaim(key, options), options.signal, fn);
+  lead<T>(key: string, options: LeadOptions, fn: (lock: Lock) => T | PromiseLike<T>): Promise<T> {
+    return this.#run(fn, () => this.#acquire(leadClaim(key, options), options.signal));
   }
 
   /** Returns the current leader of an election. A dead leader is reported until its lease expires. */
@@ -232,7 +236,7 @@ export class Client implements AsyncDisposable {
    * kept until that settles or the lease ends. Called from such a function, it does not wait. It never rejects.
    */
   close(): Promise<void> {
-    this.#closing.abort(new ClosedError());
+    this.#closing.abort();
     for (const grant of this.#backend.grants) {
       grant.lose("closed");
       if (!this.#sections.has(grant)) grant.release().catch(() => undefined);
@@ -252,7 +256,10 @@ export class Client implements AsyncDisposable {
   async #withSignal<T>(signal: AbortSignal | undefined, fn: (controller: AbortController) => Promise<T>): Promise<T> {
     if (signal !== undefined && !(signal instanceof AbortSignal)) throw new InvalidError("signal must be an AbortSignal");
     const controller = new AbortController();
-    const unlinks = [this.#closing.signal, signal].map((source) => onAbort(source, () => controller.abort(source?.reason)));
+    const unlinks = [
+      onAbort(this.#closing.signal, () => controller.abort(new ClosedError())), // a shared error could not have each call's outcome
+      onAbort(signal, () => controller.abort(signal?.reason)),
+    ];
     try {
       controller.signal.throwIfAborted();
       return await fn(controller);
@@ -266,18 +273,36 @@ export class Client implements AsyncDisposable {
     return this.#withSignal(options.signal, ({ signal }) => read(signal));
   }
 
-  #acquire(claim: Claim, signal: AbortSignal | undefined): Promise<Grant> {
-    return this.#withSignal(signal, ({ signal }) => this.#backend.acquire(claim, signal));
+  async #acquire(claim: Claim, signal: AbortSignal | undefined): Promise<Acquired<Lock>> {
+    return single(await this.#withSignal(signal, ({ signal }) => this.#backend.acquire(claim, signal)));
   }
 
-  #acquireAll(keys: readonly string[], options: MultiOptions): Promise<Group> {
+  #acquireKey(key: string, options: LockOptions): Promise<Acquired<Lock>> {
+    return this.#acquire(lockClaim(key, options, this.#backend.defaults), options.signal);
+  }
+
+  async #acquireAll(keys: readonly string[], options: MultiOptions): Promise<Acquired<MultiLock>> {
     const claims = multiClaims(keys, options, this.#backend.defaults);
-    return this.#withSignal(options.signal, (controller) => acquireAll(this.#backend, claims, controller));
+    const group = await this.#withSignal(options.signal, (controller) => acquireAll(this.#backend, claims, controller));
+    return { grants: group.grants, holding: group, lock: group.handle() };
   }
 
-  async #acquireAny(pool: string, items: readonly string[], options: MultiOptions): Promise<Grant> {
+  async #acquireAny(pool: string, items: readonly string[], options: MultiOptions): Promise<Acquired<ItemLock>> {
     const [grant] = (await this.#acquireItems(pool, items, 1, options)) as [Grant];
-    return grant;
+    const item = grant.id.key.slice(pool.length + 1);
+    return { grants: [grant], holding: grant, lock: handleOf(grant, { ...grant.id, item }) };
+  }
+
+  async #acquireSeveral(
+    pool: string,
+    items: readonly string[],
+    count: number,
+    options: MultiOptions,
+  ): Promise<Acquired<MultiItemLock>> {
+    const grants = await this.#acquireItems(pool, items, count, options);
+    const group = new Group(grants);
+    const held = grants.map(({ id }) => id.key.slice(pool.length + 1));
+    return { grants, holding: group, lock: Object.assign(group.handle(), { items: held }) };
   }
 
   #acquireItems(pool: string, items: readonly string[], count: number, options: MultiOptions): Promise<Grant[]> {
@@ -285,27 +310,30 @@ export class Client implements AsyncDisposable {
     return this.#withSignal(options.signal, ({ signal }) => new PoolRequest(this.#backend, claim, signal).run());
   }
 
-  async #run<T>(claim: Claim, signal: AbortSignal | undefined, fn: Work<Lock, T>): Promise<T> {
-    requireFunction(fn);
-    const grant = await this.#acquire(claim, signal);
-    return this.#section([grant], grant, handleOf(grant, grant.id), fn);
+  #run<L extends Pick<Lock, "check">, T>(fn: Work<L, T>, acquire: () => Promise<Acquired<L>>): Promise<T> {
+    return recordingOutcome(async (progress) => {
+      requireFunction(fn);
+      return this.#section(await acquire(), progress, fn);
+    });
   }
 
-  /** Calls fn, and releases the holding, which consists of the grants, when fn has settled. */
-  async #section<L extends Pick<Lock, "check">, T>(grants: Grant[], holding: Holding, lock: L, fn: Work<L, T>): Promise<T> {
-    const outcome = Promise.resolve().then(() => {
+  /** Calls fn, and releases the locks when fn has settled. */
+  async #section<L extends Pick<Lock, "check">, T>(acquired: Acquired<L>, progress: Progress, fn: Work<L, T>): Promise<T> {
+    const { grants, holding, lock } = acquired;
+    const result = Promise.resolve().then(() => {
       lock.check();
+      progress.outcome = "ran";
       return enclosing.run([...(enclosing.getStore() ?? []).filter((outer) => outer.held()), ...grants], fn, lock);
     });
-    const released = Promise.allSettled([outcome]).then(() => holding.release());
-    const settled = Promise.allSettled([outcome, released]);
+    const released = Promise.allSettled([result]).then(() => releaseAfterWork(holding));
+    const settled = Promise.allSettled([result, released]);
     for (const grant of grants) this.#sections.set(grant, settled);
     const [body, release] = await settled;
     for (const grant of grants) this.#sections.delete(grant);
-    if (release.status === "fulfilled") return outcome;
-    const error: unknown = release.reason;
-    if (body.status === "fulfilled" || body.reason === error) throw error;
-    if (!(error instanceof LostError)) throw body.reason;
-    throw new LostError(error.key, error.token, error.reason, { cause: body.reason }, error.renewalFailure);
+    if (release.status === "fulfilled") return result;
+    if (progress.outcome === "ran") progress.outcome = "ran unprotected";
+    const loss = release.reason as LostError;
+    if (body.status === "fulfilled" || body.reason === loss) throw loss;
+    throw new LostError(loss.key, loss.token, loss.reason, { cause: body.reason }, loss.renewalFailure);
   }
 }

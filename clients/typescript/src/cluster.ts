@@ -82,6 +82,7 @@ export class Cluster {
         const patience = { outageMs, refusalMs: 0, maxPauseMs: call.maxPauseMs?.(clock.now()) ?? Infinity };
         const pauseMs = retry.next(failure, this.running.now(), this.nodes.count, clock.random(), patience);
         if (pauseMs === undefined) throw failure.error;
+        if (retry.shouldWarn(this.running.now(), pauseMs)) call.onOutage?.(failure.error);
         if (pauseMs > 0) await sleep(clock, pauseMs, call.signal, lane === "release");
       }
     }

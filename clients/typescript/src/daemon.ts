@@ -11,6 +11,7 @@ import type { Prepared } from "./race.js";
 import { release } from "./release.js";
 import type { Settings } from "./settings.js";
 import type { KeyInfo } from "./types.js";
+import { type OnOutage, warnOfRetries } from "./warnings.js";
 import { decodeGet, decodePage } from "./wire.js";
 
 /** Keeps locks in the dlm daemon. */
@@ -29,20 +30,20 @@ export class Daemon implements Backend {
     this.grants = this.#keeper.grants;
   }
 
-  acquire(claim: Claim, signal: AbortSignal): Promise<Grant> {
-    if (!claim.minHold) return this.#acquire(claim, signal);
-    return claimInTime(this.clock, claim.minHold.ms, signal, (signal, checkInTime) => this.#acquire(claim, signal, checkInTime));
+  acquire(claim: Claim, signal: AbortSignal, onOutage = warnOfRetries(claim.key)): Promise<Grant> {
+    const acquire = (signal: AbortSignal, check?: () => void): Promise<Grant> => this.#acquire(claim, signal, onOutage, check);
+    return claim.minHold ? claimInTime(this.clock, claim.minHold.ms, signal, acquire) : acquire(signal);
   }
 
-  get(key: string, signal: AbortSignal): Promise<KeyInfo> {
-    return this.#read("Get", { body: { key }, decode: decodeGet }, signal);
+  get(key: string, signal: AbortSignal, onOutage = warnOfRetries(key)): Promise<KeyInfo> {
+    return this.#read("Get", { body: { key }, decode: decodeGet }, signal, onOutage);
   }
 
   async list(prefix: string, signal: AbortSignal): Promise<KeyInfo[]> {
     const locks: KeyInfo[] = [];
     let after = "";
     do {
-      const page = await this.#read("List", { body: { prefix, after }, decode: decodePage }, signal);
+      const page = await this.#read("List", { body: { prefix, after }, decode: decodePage }, signal, warnOfRetries(prefix));
       locks.push(...page.locks);
       after = page.nextAfter;
     } while (after);
@@ -53,7 +54,7 @@ export class Daemon implements Backend {
     return this.#cluster.close();
   }
 
-  #acquire(claim: Claim, signal: AbortSignal, check?: () => void): Promise<Grant> {
+  #acquire(claim: Claim, signal: AbortSignal, onOutage: OnOutage, check?: () => void): Promise<Grant> {
     const cluster = this.#cluster;
     const accept = (granted: Granted): Grant => {
       check?.();
@@ -65,10 +66,10 @@ export class Daemon implements Backend {
       this.#keeper.add(grant);
       return grant;
     };
-    return cluster.track(new Acquisition(cluster, claim, signal).run(accept));
+    return cluster.track(new Acquisition(cluster, claim, signal, onOutage).run(accept));
   }
 
-  #read<T>(method: "Get" | "List", request: Prepared<T>, signal: AbortSignal): Promise<T> {
-    return this.#cluster.call("read", { method, prepare: () => request, signal });
+  #read<T>(method: "Get" | "List", request: Prepared<T>, signal: AbortSignal, onOutage: OnOutage): Promise<T> {
+    return this.#cluster.call("read", { method, prepare: () => request, signal, onOutage });
   }
 }

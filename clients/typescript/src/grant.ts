@@ -1,6 +1,6 @@
 import type { Clock } from "./clock.js";
 import { type LossReason, LostError, ReleasedError } from "./errors.js";
-import type { Ending, Holding } from "./handle.js";
+import { type Ending, type Holding, releaseAfterWork } from "./handle.js";
 import type { Lease } from "./lease.js";
 import type { LockId } from "./wire.js";
 
@@ -55,6 +55,10 @@ export class Grant<L extends Validity = Validity> implements Holding {
     return (this.#released ??= this.free(this.#ending instanceof LostError ? this.#ending : undefined));
   }
 
+  keys(): string[] {
+    return [this.id.key];
+  }
+
   #end(loss: LostError | undefined): void {
     this.#over = true;
     this.#ending = loss;
@@ -64,7 +68,7 @@ export class Grant<L extends Validity = Validity> implements Holding {
 
 /** Releases a lock under which no work was done, so that its loss does not matter. */
 export function discard(grant: Grant): Promise<void> {
-  return grant.release().catch(() => undefined);
+  return releaseAfterWork(grant).catch(() => undefined);
 }
 
 /** Returns the lock, unless the call was aborted or the lock was lost while the call cleaned up its other requests. */

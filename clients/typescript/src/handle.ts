@@ -1,6 +1,7 @@
-import type { LostError, ReleasedError } from "./errors.js";
+import { LostError, messageOf, type ReleasedError } from "./errors.js";
 import { serializable } from "./json.js";
 import type { Lock } from "./types.js";
+import { warnUnreleased } from "./warnings.js";
 
 export type Ending = LostError | ReleasedError;
 
@@ -13,6 +14,18 @@ export interface Holding {
   /** Calls the listener when it ends, or now if it has. */
   onEnd(listener: () => void): void;
   release(): Promise<void>;
+  keys(): string[];
+}
+
+/**
+ * Releases a holding at the end of the work under it, and rejects only with a loss. Any other failure is a warning: as an
+ * error it would look like a failed acquisition, after which callers repeat the work.
+ */
+export function releaseAfterWork(holding: Holding): Promise<void> {
+  return holding.release().catch((error: unknown) => {
+    if (error instanceof LostError) throw error;
+    warnUnreleased(holding.keys(), messageOf(error));
+  });
 }
 
 type Handle = Omit<Lock, "key" | "owner" | "token">;
@@ -20,7 +33,6 @@ type Handle = Omit<Lock, "key" | "owner" | "token">;
 /** Returns the user's view of a holding, with the fields that identify it. */
 export function handleOf<T extends object>(holding: Holding, identity: T): T & Handle {
   let signal: AbortSignal | undefined; // made on first use: it costs more than the rest of the handle
-  const release = (): Promise<void> => holding.release();
   const handle: Handle = {
     get signal() {
       return (signal ??= signalOf(holding));
@@ -32,8 +44,8 @@ export function handleOf<T extends object>(holding: Holding, identity: T): T & H
       return holding.remainingMs();
     },
     check: () => check(holding),
-    release,
-    [Symbol.asyncDispose]: release,
+    release: () => holding.release(),
+    [Symbol.asyncDispose]: () => releaseAfterWork(holding),
   };
   return serializable(Object.assign(handle, identity));
 }

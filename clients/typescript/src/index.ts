@@ -15,6 +15,7 @@ export {
   UnavailableError,
   UnsupportedError,
 } from "./errors.js";
+export { type Outcome, outcomeOf } from "./outcome.js";
 export type {
   CallOptions,
   Holder,

@@ -1,7 +1,7 @@
 import type { Backend } from "./backend.js";
 import { byteOrder, type Claim } from "./claim.js";
 import { InvalidError, LostError } from "./errors.js";
-import type { Grant } from "./grant.js";
+import { discard, type Grant } from "./grant.js";
 import { type Ending, handleOf, type Holding } from "./handle.js";
 import type { MultiLock } from "./types.js";
 
@@ -41,6 +41,10 @@ export class Group implements Holding {
     }));
   }
 
+  keys(): string[] {
+    return this.grants.map(({ id }) => id.key).sort(byteOrder);
+  }
+
   handle(): MultiLock {
     const ids = this.grants.map(({ id }) => id);
     const token = (key: string): bigint => {
@@ -48,7 +52,7 @@ export class Group implements Holding {
       if (!id) throw new InvalidError(`${JSON.stringify(key)} is not one of the locked keys`);
       return id.token;
     };
-    return handleOf(this, { keys: ids.map(({ key }) => key).sort(byteOrder), token });
+    return handleOf(this, { keys: this.keys(), token });
   }
 }
 
@@ -71,7 +75,7 @@ export async function acquireAll(backend: Backend, claims: Claim[], controller: 
     }
     return new Group(grants);
   } catch (error) {
-    await Promise.allSettled(grants.map((grant) => grant.release()));
+    await Promise.all(grants.map(discard));
     throw error;
   }
 }

@@ -5,6 +5,7 @@ import type { Settings } from "./settings.js";
 import { survey } from "./survey.js";
 import { addressOf, type Target, type Transport } from "./transport.js";
 import type { Endpoint } from "./url.js";
+import { warn } from "./warnings.js";
 import { decodeInfo, decodeResponse, Failure, type Message, type NodeInfo, shiftTokens } from "./wire.js";
 
 /** The longest response time to which the timeouts adapt. */
@@ -92,7 +93,7 @@ export class Nodes {
   /** While another node may still be in the right cluster, this is an outage, which a waiter outlasts. */
   #refuse(node: Target, clusterId: string): Failure {
     const why = `${addressOf(node)} is not in the cluster that this client has used; if that was replaced, create a new client`;
-    if (!this.#foreign.has(node)) process.emitWarning(why, "DlmWarning");
+    if (!this.#foreign.has(node)) warn(why);
     this.#foreign.add(node);
     // A node without a cluster may be about to join the right one.
     const replaced = clusterId !== "" && this.#order.every((other) => this.#foreign.has(other));

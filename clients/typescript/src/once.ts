@@ -7,6 +7,7 @@ import type { Clock } from "./clock.js";
 import type { Cluster } from "./cluster.js";
 import { LostError, messageOf, UnavailableError } from "./errors.js";
 import { release, releaseTimeoutMs, reportPlannedExpiry } from "./release.js";
+import { warn } from "./warnings.js";
 import { decodeTerm, encodeLock } from "./wire.js";
 
 /** It leaves time to connect, however short the minimum hold is. */
@@ -58,7 +59,7 @@ export async function releaseAt(end: number, cluster: Cluster, granted: Granted,
   await until(running, running.now() + Math.max(releaseTimeoutMs, 2 * cluster.nodes.slownessMs), kept);
   if (granted.lease.validUntil < end) {
     const warning = `cannot confirm minHoldMs for ${JSON.stringify(granted.id.key)}, so another host may run the tick again`;
-    process.emitWarning(`${warning}: ${failure}`, "DlmWarning");
+    warn(`${warning}: ${failure}`);
   }
   if (loss) throw loss;
 }

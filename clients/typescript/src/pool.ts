@@ -9,6 +9,7 @@ import { discard, type Grant, keepUnlessAborted } from "./grant.js";
 import { demand, outranked, queueKey, queueRole, rankTag } from "./pool-rules.js";
 import { itemRole, withRole } from "./roles.js";
 import type { KeyInfo } from "./types.js";
+import { type OnOutage, throttled, warnOfRetries } from "./warnings.js";
 
 /** How long a caller that dies at the front of a queue stays there. */
 const turnTtlMs = 10_000;
@@ -28,6 +29,7 @@ const searching = new Map<PoolRequest, string>();
 export class PoolRequest {
   readonly #end: number;
   readonly #held = new Map<string, Grant>();
+  readonly #onOutage: OnOutage;
   /** Whether a search reads the items before it tries them. */
   #readable = false;
   /** The HeldError of the latest try. */
@@ -41,6 +43,7 @@ export class PoolRequest {
     private readonly signal: AbortSignal,
   ) {
     this.#end = backend.clock.now() + pool.claim.waitMs;
+    this.#onOutage = throttled(backend.clock, warnOfRetries(pool.claim.key));
   }
 
   /** Resolves to the locks, in the order of the list. */
@@ -123,7 +126,7 @@ export class PoolRequest {
       }
       if (turn && this.#readable && needed === 1 && free.length >= plenty) void discard(turn);
       try {
-        this.#held.set(item, await this.backend.acquire({ ...this.#itemClaim(item), waitMs: 0 }, this.signal));
+        this.#held.set(item, await this.backend.acquire({ ...this.#itemClaim(item), waitMs: 0 }, this.signal, this.#onOutage));
       } catch (error) {
         // Unlike a try, a wait outlasts an outage.
         if (claim.waitMs > 0 && (error instanceof UnavailableError || error instanceof RateLimitedError)) break;
@@ -213,7 +216,7 @@ export class PoolRequest {
     const unlink = onAbort(signal, () => over.abort(signal.reason));
     const stopTimer = this.backend.clock.timer(this.#end, () => over.abort());
     try {
-      return await this.backend.get(key, over.signal);
+      return await this.backend.get(key, over.signal, this.#onOutage);
     } catch (error) {
       if (this.pool.count > 1 && error instanceof PermissionDeniedError)
         throw new PermissionDeniedError(`a wait for several items must read the pool's keys: ${error.message}`);
@@ -226,7 +229,7 @@ export class PoolRequest {
 
   async #wait(claim: Claim, signal: AbortSignal): Promise<Grant> {
     signal.throwIfAborted();
-    return this.backend.acquire({ ...claim, waitMs: Math.max(this.#end - this.backend.clock.now(), 0) }, signal);
+    return this.backend.acquire({ ...claim, waitMs: Math.max(this.#end - this.backend.clock.now(), 0) }, signal, this.#onOutage);
   }
 }
 

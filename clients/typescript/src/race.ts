@@ -4,6 +4,7 @@ import { LostError } from "./errors.js";
 import type { Nodes } from "./nodes.js";
 import { askedMs, pauseMs } from "./retry.js";
 import type { Target } from "./transport.js";
+import type { OnOutage } from "./warnings.js";
 import { Failure, type Message, nodeFailure } from "./wire.js";
 
 /** How many requests of one call may be open. */
@@ -28,6 +29,8 @@ export interface Call<T> {
   maxPauseMs?: (at: number) => number;
   /** A renewal has no timeout, and its `maxPauseMs` holds even while the program is stalled. */
   renewal?: boolean;
+  /** For Cluster.call, which repeats the call. */
+  onOutage?: OnOutage;
 }
 
 /** Limits the calls of one kind that are in flight, and their hedges. */

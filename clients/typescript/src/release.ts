@@ -3,6 +3,7 @@ import { until } from "./async.js";
 import type { Cluster } from "./cluster.js";
 import { ClosedError, LimitError, LostError, messageOf, UnavailableError } from "./errors.js";
 import type { Call } from "./race.js";
+import { warnUnreleased } from "./warnings.js";
 import { encodeLock, type LockId } from "./wire.js";
 
 /** How long release waits for the store. */
@@ -29,8 +30,7 @@ export async function release(cluster: Cluster, { id, lease }: Granted, loss: Lo
     failures.last = messageOf(error);
   }
   // The work was exclusive, so this is no error for the caller.
-  const warning = `the lock on ${JSON.stringify(id.key)} may remain until its TTL ends: ${failures.last}`;
-  process.emitWarning(warning, "DlmWarning");
+  warnUnreleased([id.key], failures.last);
 }
 
 /** Tells the daemon that the expiry of a lock is no loss. It never rejects. */

@@ -1,7 +1,11 @@
+import { warningIntervalMs } from "./warnings.js";
 import type { Failure } from "./wire.js";
 
 /** How long a call is retried. It covers an election. */
 export const retryBudgetMs = 10_000;
+
+/** How long a call fails before it warns. An election takes less. */
+const firstWarningMs = 3000;
 
 /** Returns the pause after this many failures in a row. The first retry is immediate: the connection may only have been stale. */
 export function backoffMs(failures: number, random: number): number {
@@ -33,6 +37,7 @@ export class Retry {
   #failingSince = 0;
   #refusals = 0;
   #refusedSince = 0;
+  #warnAt: number | undefined;
 
   /** Records a failure at `now`. Returns the pause before the next attempt, or undefined if there is to be none. */
   next(failure: Failure, now: number, nodes: number, random: number, patience: Patience): number | undefined {
@@ -46,5 +51,12 @@ export class Retry {
       return now + Math.min(asked, pause) - this.#failingSince < patience.outageMs ? pause : undefined;
     if (this.#refusals++ === 0) this.#refusedSince = now;
     return this.#refusals <= nodes || now - this.#refusedSince < patience.refusalMs ? pause : undefined;
+  }
+
+  /** Reports whether to warn of the failures now, because a warning is due by the end of the pause that `next` has returned. */
+  shouldWarn(now: number, pause: number): boolean {
+    if (now + pause < (this.#warnAt ?? this.#failingSince + firstWarningMs)) return false;
+    this.#warnAt = now + warningIntervalMs;
+    return true;
   }
 }

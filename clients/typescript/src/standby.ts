@@ -15,6 +15,7 @@ import {
 import { discard, type Grant, keepUnlessAborted } from "./grant.js";
 import { runnerRole, tickState, withRole } from "./roles.js";
 import type { KeyInfo } from "./types.js";
+import { type OnOutage, warn } from "./warnings.js";
 
 /** The longest pause between a standby's requests. */
 const pollMs = 1000;
@@ -99,7 +100,7 @@ export class Standby {
 
   /** Resolves to the key's state, or to undefined after a failure that can pass. Rejects with HeldError to skip the tick. */
   async #read(signal: AbortSignal): Promise<KeyInfo | undefined> {
-    const info = await this.#unlessFailing(() => this.backend.get(this.tick.key, signal), signal);
+    const info = await this.#unlessFailing(() => this.backend.get(this.tick.key, signal, this.#warnOnce), signal);
     for (const holder of info?.holders ?? []) {
       const state = tickState(holder);
       this.#lastError = new HeldError(this.tick.key, holder.owner, holder.remainingMs);
@@ -139,7 +140,7 @@ export class Standby {
   #request(waitMs: number, signal: AbortSignal): Promise<Grant | undefined> {
     const { tick } = this;
     const label = withRole(tick.label, runnerRole(tick.windowMs, this.#sawRunner));
-    return this.#unlessFailing(() => this.backend.acquire({ ...tick, label, waitMs }, signal), signal);
+    return this.#unlessFailing(() => this.backend.acquire({ ...tick, label, waitMs }, signal, this.#warnOnce), signal);
   }
 
   /** Makes a request. Records a failure that can pass, and warns once of an outage. */
@@ -152,14 +153,16 @@ export class Standby {
       const passes = isRefusal(error) ? this.#sawHolder : canPass(error);
       if (!passes || !(error instanceof Error)) throw error;
       this.#lastError = error;
-      if (!this.#warned && !isConflict(error)) {
-        this.#warned = true;
-        const warning = `cannot use the daemon for ${JSON.stringify(this.tick.key)}; retrying until the window ends`;
-        process.emitWarning(`${warning}: ${error.message}`, "DlmWarning");
-      }
+      if (!isConflict(error)) this.#warnOnce(error);
       return undefined;
     }
   }
+
+  readonly #warnOnce: OnOutage = (error) => {
+    if (this.#warned) return;
+    this.#warned = true;
+    warn(`cannot use the daemon for ${JSON.stringify(this.tick.key)}; retrying until the window ends: ${error.message}`);
+  };
 
   /**
    * Fails if the daemon refuses the window as a TTL. No run could then be marked as finished, and every host would run the job.

@@ -226,7 +226,8 @@ for (const [url, replaced, fails] of [
     world.script = ({ host }) => (replaced.includes(host) ? stranger : reset);
     await world.clock.runTo(20_000);
     assert.equal(String(waiter.error).includes("is not in the cluster"), fails);
-    assert.deepEqual([warn.mock.callCount(), world.calls("Acquire").length], [replaced.length, before]);
+    const strangers = warn.mock.calls.filter((call) => /^\S+ is not in the cluster/.test(String(call.arguments[0])));
+    assert.deepEqual([strangers.length, world.calls("Acquire").length], [replaced.length, before]);
   });
 }
 

@@ -40,7 +40,7 @@ const kinds = [
 
 const clients = new Map<string, dlm.Client>();
 const waits = new Map<number, AbortController>();
-const locks = new Map<number, { lock: dlm.Lock | dlm.MultiItemLock; leave: () => Promise<void> }>();
+const locks = new Map<number, { lock: dlm.Lock | dlm.MultiItemLock; leave: (last?: Promise<void>) => Promise<void> }>();
 
 function send(line: object): void {
   process.stdout.write(JSON.stringify(line, (_, value: unknown) => (typeof value === "bigint" ? String(value) : value)) + "\n");
@@ -73,7 +73,7 @@ function hold(request: Request): Promise<object> {
   return new Promise<object>((resolve, reject) => {
     const body = (lock: dlm.Lock | dlm.MultiItemLock): Promise<void> =>
       new Promise((end) => {
-        locks.set(id, { lock, leave: () => (end(), block) });
+        locks.set(id, { lock, leave: (last) => (end(last), block) });
         lock.signal.addEventListener("abort", () => {
           if (!(lock.signal.reason instanceof dlm.LostError)) return;
           // Closing waits for the block, so the body ends as a user's would.
@@ -120,7 +120,7 @@ async function perform(request: Request): Promise<object> {
     case "release": {
       const { leave } = find(locks, request.lock);
       locks.delete(request.lock);
-      await leave();
+      await leave(request.key ? find(clients, request.client).withLock(request.key, { waitMs: 0 }, () => undefined) : undefined);
       return {};
     }
     case "get":
@@ -145,7 +145,12 @@ createInterface({ input: process.stdin })
     perform(request).then(
       (reply) => send({ id: request.id, ...reply }),
       (error: unknown) =>
-        send({ id: request.id, error: kinds.find(([type]) => error instanceof type)?.[1] ?? "other", message: String(error) }),
+        send({
+          id: request.id,
+          error: kinds.find(([type]) => error instanceof type)?.[1] ?? "other",
+          message: String(error),
+          outcome: dlm.outcomeOf(error),
+        }),
     );
   })
   .on("close", () => process.exit(0));

@@ -76,6 +76,16 @@ test("instanceof gives the same result for the errors of both builds", async () 
   assert.deepEqual(JSON.parse(await node(write("both.mjs", program))), [false, want, want]);
 });
 
+test("outcomeOf knows the errors of the other build", async () => {
+  const program = `
+    import { createRequire } from "node:module";
+    import { outcomeOf } from "dlm-client";
+    const client = new (createRequire(import.meta.url)("dlm-client/testing").FakeClient)();
+    await client.lock("k");
+    console.log(await client.withLock("k", { waitMs: 0 }, () => 0).catch(outcomeOf));`;
+  assert.equal(await node(write("outcome.mjs", program)), "not run\n");
+});
+
 test("instanceof refuses other values, and tells a subclass from its base", () => {
   class Mine extends dlm.InvalidError {}
   const values: unknown[] = [new Mine(), new dlm.InvalidError(), new Error(), { name: "InvalidError" }, null, "text"];

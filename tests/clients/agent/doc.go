@@ -26,6 +26,9 @@
 // Count it takes that many, and the reply has only their names, joined by commas. With a
 // Window it runs the tick Key with takeover, and its release ends a successful run.
 //
+// A release with a Key ends the block with the failure of a nested try of that key, which must
+// be held. A reply with an Error has the Outcome that the client reports for it.
+//
 // After a stall, the agent blocks in steps of Wait until it exits. Node.js blocks its
 // event loop. Python holds the GIL in a C call, under asyncio on the event loop.
 //

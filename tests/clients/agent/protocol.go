@@ -30,6 +30,7 @@ type Request struct {
 type Reply struct {
 	Error     ErrorKind `json:"error"`
 	Message   string    `json:"message"`
+	Outcome   string    `json:"outcome"`
 	Token     int64     `json:"token,string"`
 	Owner     string    `json:"owner"`
 	Item      string    `json:"item"`

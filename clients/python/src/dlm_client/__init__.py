@@ -15,6 +15,7 @@ from ._errors import (
     UnavailableError,
     UnsupportedError,
 )
+from ._outcome import Outcome, outcome_of
 from ._protocol import Holder, KeyInfo, Leader, Waiter
 from ._sync import Client, ItemLock, Lock, MultiItemLock, MultiLock
 
@@ -38,6 +39,7 @@ __all__ = [
     "LostError",
     "MultiItemLock",
     "MultiLock",
+    "Outcome",
     "PermissionDeniedError",
     "QuotaExceededError",
     "RateLimitedError",
@@ -45,4 +47,5 @@ __all__ = [
     "UnavailableError",
     "UnsupportedError",
     "Waiter",
+    "outcome_of",
 ]

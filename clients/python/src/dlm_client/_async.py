@@ -21,6 +21,7 @@ from ._base import (
 from ._decorator import hold_during_async
 from ._errors import LostError
 from ._lease import Lease, first_loss
+from ._outcome import Outcome, record
 from ._protocol import Claim, KeyInfo, Leader, leader
 from ._runner import Job, Runner
 from ._session import Session
@@ -75,12 +76,21 @@ class _Hold(BaseHold):
             self.check()
             task = _current_task()
         except BaseException as error:
-            note_loss(error, await self._leave())
+            await self._give_up(error)
             raise
         self._task, self._cancelling = task, task.cancelling()
         return self
 
     async def __aexit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
+        try:
+            await self._end_block(error)
+        except BaseException as failure:
+            self._record_run(failure)
+            raise
+        if error is not None:
+            self._record_run(error)
+
+    async def _end_block(self, error: BaseException | None) -> None:
         # As in asyncio.timeout: a cancellation is ours only if nobody else has requested one.
         only_ours = self._cancelled and self._cancelled.uncancel() <= self._cancelling
         self._cancelled = None
@@ -104,14 +114,23 @@ class _Hold(BaseHold):
             await _result(self._acquire())
             self._watch()
             return self
-        except BaseException:
+        except BaseException as error:
+            await self._give_up(error)
+            raise
+
+    async def _give_up(self, error: BaseException) -> None:
+        """Withdraw or release the lock after an error that keeps its block from starting."""
+        record(error, Outcome.NOT_RUN)
+        try:
             await self._leave()
+        except asyncio.CancelledError as cancellation:
+            record(cancellation, Outcome.NOT_RUN)
             raise
 
     async def _leave(self) -> LostError | None:
         self._task, finished = None, self._finish()
         self._watch()
-        return await _result(finished)
+        return self._released(await _result(finished))
 
     def _watch(self) -> None:
         """Signal a loss, or run again at the deadline in case the background thread is late."""

@@ -7,6 +7,7 @@ import re
 import socket
 import weakref
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import replace
 from functools import cache
 from types import MethodType
@@ -16,6 +17,7 @@ from . import _config
 from ._errors import InvalidError, LostError
 from ._http import Http
 from ._lease import Lease, first_loss, now
+from ._outcome import Outcome, record
 from ._protocol import MAX_TTL, TTL_CHECK, Claim, check_seconds, check_text, covering_ttl
 from ._roles import ONCE, with_role
 from ._runner import Job, Runner
@@ -100,6 +102,7 @@ class BaseHold:
 
     def __init__(self, runner: Runner, claims: list[Claim], block: object) -> None:
         self._runner, self._leases = runner, [Lease(claim, runner.clock, block) for claim in claims]
+        self._lost_at_release = False  # only the first release can find that the store no longer had the lock
 
     @property
     def remaining(self) -> float:
@@ -118,6 +121,16 @@ class BaseHold:
 
     def _loss(self) -> LostError | None:
         return first_loss(self._leases)
+
+    def _released(self, loss: LostError | None) -> LostError | None:
+        """Remember the result of a release, and return it."""
+        self._lost_at_release |= loss is not None
+        return loss
+
+    def _record_run(self, error: BaseException) -> None:
+        """Record the outcome of a block that has run, on the exception that is leaving it."""
+        lost = self._lost_at_release or self._loss() is not None
+        record(error, Outcome.RAN_UNPROTECTED if lost else Outcome.RAN)
 
     def _acquire(self) -> Job[None]:
         return self._runner.submit(lambda session: session.acquire(*self._leases))
@@ -232,4 +245,5 @@ def watched_exit(method: F) -> F:
 def note_loss(error: BaseException, loss: LostError | None) -> None:
     """Mention a loss in the exception that is leaving a block."""
     if loss and not (isinstance(error, LostError) and (error.key, error.token) == (loss.key, loss.token)):
-        error.add_note(str(loss))
+        with suppress(AttributeError):  # a frozen dataclass takes no note
+            error.add_note(str(loss))

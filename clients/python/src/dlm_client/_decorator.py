@@ -10,6 +10,7 @@ from types import GeneratorType
 from typing import Any, ParamSpec, TypeVar
 
 from ._errors import InvalidError
+from ._outcome import Outcome, record
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -57,9 +58,13 @@ def _key_function(function: Callable[P, object], template: str) -> Callable[P, s
             raise InvalidError(f"key has the field {{{field}}}, which is no parameter of {_name(function)}")
 
     def key(*args: P.args, **kwargs: P.kwargs) -> str:
-        bound = signature.bind(*args, **kwargs)
-        bound.apply_defaults()
-        return _KeyFormatter().vformat(template, (), bound.arguments)
+        try:
+            bound = signature.bind(*args, **kwargs)
+            bound.apply_defaults()
+            return _KeyFormatter().vformat(template, (), bound.arguments)
+        except Exception as error:
+            record(error, Outcome.NOT_RUN)
+            raise
 
     return key
 

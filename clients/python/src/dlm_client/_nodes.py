@@ -1,5 +1,6 @@
 """Finds the nodes of a URL and fails over between them."""
 
+import copy
 import itertools
 import math
 import random
@@ -20,6 +21,8 @@ T = TypeVar("T")
 
 
 RETRY_TIME = 10.0  # how long a new call tolerates an outage
+_FIRST_WARNING = 3.0  # how long a call fails before it warns; an election takes less
+_WARNING_INTERVAL = 60.0
 _SURVEY_GRACE = 0.25  # how long the first call waits for other nodes once one has responded
 _SURVEY_INTERVAL = 1.0  # the shortest time between two surveys, or two DNS lookups of a host
 _MAX_SLOWNESS = 5.0  # the longest response time to which the timeouts adapt
@@ -69,7 +72,7 @@ class Nodes:
                 self._ready.set()
                 raise SilenceError(f"no node responded within {timeout:.3g}s", not_applied=True)
         if not self._all:
-            raise self._unresolved.with_traceback(None)
+            raise copy.copy(self._unresolved)  # each call records its own outcome on it
 
     def pick(self, asked: list[Node]) -> Node:
         """Return the best of the nodes that have been sent a call least often."""
@@ -235,10 +238,13 @@ class Nodes:
         `max_pause` limits a pause that begins at the given time, whatever a server asks for.
         """
         began, failures, old = self.running.now(), 0, 0
+        warn_at = math.inf
         while True:
             try:
                 return await attempt()
             except (UnavailableError, RateLimitedError, protocol.OldNodeError) as error:
+                if not failures:  # a long poll may have taken seconds, and failed only at its end
+                    warn_at = self.running.now() + (0 if isinstance(error, SilenceError) else _FIRST_WARNING)
                 count, busy = max(len(self._all), 1), isinstance(error, RateLimitedError)
                 # Silence has been hedged to the other nodes, and a busy node is not left.
                 failures += count if busy or isinstance(error, SilenceError) else 1
@@ -248,10 +254,12 @@ class Nodes:
                 asked = min(self.asked_pause(error, failures), longest)
                 if old >= count or (failures >= count and (asked >= left or now >= end)):
                     raise
-                if failures % (20 * count) == 10 * count:
-                    warn("retrying: %s", error)
                 pause = backoff(failures // count, random.random()) if busy or failures % count == 0 else 0
-                await sleep(min(max(pause, spread(asked, random.random())), longest, max(left, 0)))
+                pause = min(max(pause, spread(asked, random.random())), longest, max(left, 0))
+                if self.running.now() + pause >= warn_at:
+                    warn_at = self.running.now() + _WARNING_INTERVAL
+                    warn("retrying: %s", error)
+                await sleep(pause)
 
 
 class ClusterPin:

@@ -22,6 +22,7 @@ from ._base import (
 from ._decorator import hold_during
 from ._errors import LostError
 from ._lease import Lease, first_loss
+from ._outcome import Outcome, record
 from ._protocol import Claim, KeyInfo, Leader, leader
 from ._runner import Runner
 from ._session import Session
@@ -75,6 +76,7 @@ class _Hold(BaseHold):
             self.check()
             return self
         except BaseException as error:
+            record(error, Outcome.NOT_RUN)
             note_loss(error, self._leave())
             raise
 
@@ -85,8 +87,10 @@ class _Hold(BaseHold):
             else:
                 self._end_run(error)
                 note_loss(error, self._leave())
-        except BaseException:
+                self._record_run(error)
+        except BaseException as failure:
             self._finish()  # an interrupt may have come before the release began
+            self._record_run(failure)
             raise
 
     def release(self) -> None:
@@ -99,12 +103,13 @@ class _Hold(BaseHold):
         try:
             self._acquire().wait()
             return self
-        except BaseException:
+        except BaseException as error:
+            record(error, Outcome.NOT_RUN)
             self._leave()
             raise
 
     def _leave(self) -> LostError | None:
-        return self._finish().wait(otherwise=self._loss)
+        return self._released(self._finish().wait(otherwise=self._loss))
 
 
 class Lock(_Hold, BaseLock):
