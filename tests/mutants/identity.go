@@ -45,6 +45,13 @@ var identityMutants = []mutant{
 		pkg:  "./tests/redislock", test: "^TestFirstSelectOvertakesARequest$",
 	},
 	{
+		name: "quorum/later-subscription-starts-no-quarantine",
+		file: "backends/redislock/internal/quorum/watch.go",
+		old:  "if isRetry || listenedBefore {",
+		new:  "if isRetry && listenedBefore {",
+		pkg:  "./tests/redislock", test: "^TestQuorumQuarantineStartsWithASubscription$",
+	},
+	{
 		name: "quorum/one-server-counts-twice",
 		file: "backends/redislock/internal/quorum/round_instances.go",
 		old:  "first != n.index {",

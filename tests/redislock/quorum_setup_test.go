@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -28,24 +29,68 @@ func TestQuorumQuarantineStartsAtFirstContact(t *testing.T) {
 	}
 	q := startNodes(t, 3, nil)
 	b := q.connected()
-	restarted := func(name string, contact func()) {
-		q.servers[0].Restart()
-		contact()
-		eventually(t, name+" starts the quarantine", func() bool { return q.servers[0].MustDo("EXISTS", q.prefix+"!node") == int64(1) })
-	}
 	for name, contact := range contacts {
 		lease := mustAcquire(t, b, request(name, "a", time.Hour))
 		_, err := b.Inspect(t.Context(), name) // waits for node 0
 		must(t, err)
-		restarted(name, func() { _ = contact(t.Context(), b, lease) }) // the marker tells
+		q.servers[0].Restart()
+		_ = contact(t.Context(), b, lease) // the marker tells
+		eventually(t, name+" starts the quarantine", func() bool { return q.hasMarker(0) })
 	}
-	ctx, cancel := context.WithCancel(t.Context())
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	defer cancel()
-	wg.Go(func() { _ = b.Listen(ctx, "m", func(driver.Event) {}) })
-	eventually(t, "node 0 has the subscription", func() bool { return q.servers[0].Commands()["subscribe"] > 0 })
-	restarted("a subscription", func() {})
+}
+
+func (q *nodes) hasMarker(node int) bool {
+	return q.servers[node].MustDo("EXISTS", q.prefix+"!node") == int64(1)
+}
+
+// Listen returns if the restart leaves fewer than a majority subscribed, and a manager then
+// calls it again. That includes the restart of one node before another has subscribed.
+func TestQuorumQuarantineStartsWithASubscription(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		restarts  []int
+		thirdLate bool
+	}{
+		"one node":                         {restarts: []int{0}},
+		"a majority":                       {restarts: []int{0, 1}},
+		"one node while the third is late": {restarts: []int{0}, thirdLate: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			q := startNodes(t, 3, nil)
+			b := q.connected()
+			if c.thirdLate {
+				q.proxies[2].Blackhole()
+			}
+			ctx, cancel := context.WithCancel(t.Context())
+			var wg sync.WaitGroup
+			defer wg.Wait()
+			defer cancel()
+			var up atomic.Bool
+			restarted := make(chan struct{})
+			wg.Go(func() {
+				for ctx.Err() == nil {
+					_ = b.Listen(ctx, "m", func(driver.Event) { up.Store(true) })
+					select {
+					case <-restarted:
+					case <-ctx.Done():
+					}
+				}
+			})
+			eventually(t, "a majority has the subscription", up.Load)
+			eventually(t, "node 0 has the subscription", func() bool { return q.servers[0].Commands()["subscribe"] > 0 })
+			for _, node := range c.restarts {
+				q.servers[node].Kill()
+			}
+			for _, node := range c.restarts {
+				q.servers[node].Restart()
+			}
+			close(restarted)
+			for _, node := range c.restarts {
+				eventually(t, "the subscription starts the quarantine", func() bool { return q.hasMarker(node) })
+			}
+		})
+	}
 }
 
 func TestQuorumQuarantineIsNamed(t *testing.T) {

@@ -24,6 +24,7 @@ type Backend struct {
 	opts     Options
 	tasks    *task.Group
 	setup    setup
+	listened atomic.Bool // Listen has been called
 	owners   owners
 	lister   *listing.Lister
 

@@ -27,10 +27,16 @@ func (b *Backend) Listen(ctx context.Context, manager string, handle func(driver
 		defer fail(nil)
 		m := newMerger(b.majority, handle)
 		defer m.close()
+		// The loss of a majority ends Listen, so the next call may reach nodes that have restarted.
+		listenedBefore := b.listened.Swap(true)
 		var wg sync.WaitGroup
 		for _, n := range b.nodes {
-			reconnected := func() { b.tasks.Go(func() { b.contactAfterSetup(ctx, n) }) }
-			wg.Go(func() { fail(m.subscribe(ctx, n, manager, reconnected)) })
+			connected := func(isRetry bool) {
+				if isRetry || listenedBefore {
+					b.tasks.Go(func() { b.contactAfterSetup(ctx, n) })
+				}
+			}
+			wg.Go(func() { fail(m.subscribe(ctx, n, manager, connected)) })
 		}
 		wg.Wait()
 		return context.Cause(ctx)
@@ -73,7 +79,7 @@ func newMerger(majority int, handle func(driver.Event)) *merger {
 }
 
 // subscribe keeps a subscription to one node until ctx ends or the majority is lost.
-func (m *merger) subscribe(ctx context.Context, n *node, manager string, reconnected func()) error {
+func (m *merger) subscribe(ctx context.Context, n *node, manager string, connected func(isRetry bool)) error {
 	for failures, isRetry := 0, false; ; failures, isRetry = failures+1, true {
 		up := false
 		err := n.conn.Listen(ctx, manager, func(event driver.Event) {
@@ -81,9 +87,8 @@ func (m *merger) subscribe(ctx context.Context, n *node, manager string, reconne
 				m.report(n.index, event)
 			} else if !up {
 				up, failures = true, 0
-				if m.nodeUp(isRetry); isRetry {
-					reconnected()
-				}
+				m.nodeUp(isRetry)
+				connected(isRetry)
 			}
 		})
 		if up && m.nodeDown() {
