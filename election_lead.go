@@ -7,7 +7,7 @@ import (
 
 // Lead serves one term. It waits until this node is elected, calls fn, and
 // resigns when fn returns. It returns fn's error, joined with any error from
-// releasing the leader's lock.
+// releasing the leader's lock. [OutcomeOf] reports whether fn ran.
 //
 // The context passed to fn is derived from ctx. It is canceled before another
 // node can lead: when the lease is lost or cannot be renewed (see
@@ -31,7 +31,7 @@ func (e *LeaderElection) Lead(ctx context.Context, fn func(ctx context.Context, 
 	}
 	r, ctx, err := e.begin(ctx)
 	if err != nil {
-		return err
+		return notRun(err)
 	}
 	defer r.end()
 
@@ -43,7 +43,7 @@ func (e *LeaderElection) Lead(ctx context.Context, fn func(ctx context.Context, 
 		result = fn(ctx, token)
 	}})
 	if served == nil {
-		return errors.Join(ctxErr(ctx), r.err)
+		return notRun(errors.Join(ctxErr(ctx), r.err))
 	}
-	return errors.Join(result, served.loss, r.err)
+	return afterRun(result, errors.Join(served.loss, r.err))
 }

@@ -29,6 +29,7 @@ var (
 	// ErrClosed reports that the manager has been closed.
 	ErrClosed = driver.ErrClosed
 	// ErrNotApplied reports that a request failed and had no effect on the store.
+	// To learn whether a function ran under a lock, use [OutcomeOf].
 	ErrNotApplied = driver.ErrNotApplied
 	// ErrInvalid reports an invalid argument or option, which the message names.
 	// The call had no effect on the store.

@@ -112,20 +112,20 @@ func TickAt(planned time.Time) string { return planned.UTC().Format(time.RFC3339
 // The context passed to fn is derived from ctx and is canceled if the lock is lost.
 // The error then matches [ErrLost], whatever fn returned. Otherwise Do returns fn's
 // error, joined with that of the release if the run outlasted the minimum hold. A
-// panic in fn continues, and counts as a run.
+// panic in fn continues, and counts as a run. [OutcomeOf] reports whether fn ran.
 func (o *Once) Do(ctx context.Context, tick string, fn func(ctx context.Context) error) (err error) {
 	if fn == nil {
 		return invalidf("function is nil")
 	}
 	c, err := o.Claim(ctx, tick)
 	if err != nil {
-		return err
+		return notRun(err)
 	}
 	defer func() {
 		// This also runs if fn panics.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
 		defer cancel()
-		err = errors.Join(err, c.End(ctx))
+		err = afterRun(err, c.End(ctx))
 	}()
 	return fn(c.lock.Context(ctx))
 }

@@ -137,6 +137,8 @@ func (t *Takeover) checkManager(m *Manager) error {
 //   - If fn fails after ctx has ended, as in a shutdown, a standby takes over at once.
 //   - Any other run has finished the tick, even if fn failed or panicked; but see
 //     TakeoverConfig.RetryFailed.
+//
+// [OutcomeOf] reports whether fn ran on this node.
 func (t *Takeover) Do(ctx context.Context, tick string, fn func(ctx context.Context) error) (err error) {
 	switch {
 	case ctx == nil:
@@ -154,15 +156,15 @@ func (t *Takeover) Do(ctx context.Context, tick string, fn func(ctx context.Cont
 	// Clear the owner: re-entry would let a run claim its own tick again.
 	lock, err := t.claim(WithOwner(ctx, ""), key)
 	if err != nil {
-		return err
+		return notRun(err)
 	}
 	if err := t.beginRun(ctx, key, lock); err != nil {
-		return joinRelease(ctx, t.m, lock, err)
+		return notRun(joinRelease(ctx, t.m, lock, err))
 	}
 	succeeded := false
 	defer func() {
 		// This also runs if fn panics.
-		err = errors.Join(err, t.endRun(ctx, lock, succeeded))
+		err = afterRun(err, t.endRun(ctx, lock, succeeded))
 	}()
 	err = fn(lock.Context(ctx))
 	succeeded = err == nil

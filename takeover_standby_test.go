@@ -188,12 +188,13 @@ func (b *detachingBackend) Detach(ctx context.Context, key, owner string, ttl ti
 func TestTakeoverOnSessions(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		store detachingBackend
-		want  error
+		store   detachingBackend
+		want    error
+		outcome dlm.Outcome
 	}{
-		{detachingBackend{failures: 3}, nil},
-		{detachingBackend{failures: 1000}, context.DeadlineExceeded},
-		{detachingBackend{shortest: tickWindow}, dlm.ErrInvalid},
+		{detachingBackend{failures: 3}, nil, dlm.OutcomeRan},
+		{detachingBackend{failures: 1000}, context.DeadlineExceeded, dlm.OutcomeRan},
+		{detachingBackend{shortest: tickWindow}, dlm.ErrInvalid, dlm.OutcomeNotRun},
 	} {
 		bubble(t, func(t *testing.T) {
 			node := openVia(t, memlock.NewStore(), nil, func(b driver.Backend) driver.Backend {
@@ -201,7 +202,14 @@ func TestTakeoverOnSessions(t *testing.T) {
 				return &c.store
 			})
 			call := startTick(t, node.Manager, nil, lasting(time.Minute, nil)).wait()
-			if held := node.holders(t, tickKey) != nil; !errors.Is(call.err, c.want) || held != (c.want == nil) {
+			if got := dlm.OutcomeOf(call.err); got != c.outcome {
+				t.Errorf("the outcome is %q, want %q: %v", got, c.outcome, call.err)
+			}
+			cause := call.err
+			if request, ok := errors.AsType[*dlm.Error](call.err); ok {
+				cause = request
+			}
+			if held := node.holders(t, tickKey) != nil; !errors.Is(cause, c.want) || held != (c.want == nil) {
 				t.Errorf("Do returned %v, want %v; the key is held: %v", call.err, c.want, held)
 			}
 		})

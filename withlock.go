@@ -16,9 +16,11 @@ const releaseTimeout = 5 * time.Second
 // fn should then stop, because another process may get the key. [LockFromContext]
 // returns the lock, and with it the fencing token.
 //
-// The result joins fn's error with any error from the release. If the lock was lost
-// while fn ran, it matches [ErrLost] even if fn returned nil, because the work may
-// not have been exclusive.
+// An error does not mean that fn was not called: [OutcomeOf] reports whether it ran. The
+// result joins fn's error with any error from the release. If the lock was lost while fn
+// ran, it matches [ErrLost] even if fn returned nil, because the work may not have been
+// exclusive. A failed release never makes it match [ErrNotApplied], [ErrInvalid] or
+// [context.DeadlineExceeded].
 //
 // ctx limits the wait and fn, but not the release, which has its own timeout of 5s.
 // [Manager.Close] cancels fn's context, and does not release the lock while fn runs.
@@ -50,13 +52,13 @@ func withLock(ctx context.Context, m LockManager, fn func(ctx context.Context) e
 	}
 	lock, err := acquire()
 	if err != nil {
-		return err
+		return notRun(err)
+	}
+	if err := lock.enterSection(); err != nil {
+		return notRun(joinRelease(ctx, m, lock, err))
 	}
 	// This also runs if fn panics.
-	defer func() { err = joinRelease(ctx, m, lock, err) }()
-	if err := lock.enterSection(); err != nil {
-		return err
-	}
+	defer func() { err = afterRun(err, joinRelease(ctx, m, lock, nil)) }()
 	defer lock.exitSection()
 	return fn(lock.Context(ctx))
 }
