@@ -13,11 +13,11 @@ import (
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
-// Each recipe in docs/cron.md runs its job once on three hosts, and the other two
+// Each recipe in docs/guides/cron.md runs its job once on three hosts, and the other two
 // succeed silently.
 func TestCronRecipes(t *testing.T) {
 	t.Parallel()
-	data, err := os.ReadFile("../../docs/cron.md")
+	data, err := os.ReadFile("../../docs/guides/cron.md")
 	if err != nil {
 		t.Fatal(err)
 	}
