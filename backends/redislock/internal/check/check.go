@@ -32,6 +32,7 @@ const (
 	checkEviction    = "eviction"
 	checkMemory      = "memory"
 	checkPersistence = "persistence"
+	checkFlush       = "flush"
 	checkReplicas    = "replicas"
 	checkClock       = "clock"
 	checkPermissions = "rights"
@@ -107,6 +108,7 @@ func (c *Checker) Run(ctx context.Context) {
 	if c.cluster(ctx) && c.permissions(ctx) {
 		c.topology(ctx)
 		c.channels(ctx)
+		c.flushes(ctx)
 	}
 	if len(c.clocks) > 0 {
 		c.ok(checkClock, "%s this machine's clock (±%v); locks do not depend on that", ahead(c.clocks[0].offset), rounded(c.clocks[0].margin))
