@@ -38,7 +38,7 @@ func TestEveryStore(t *testing.T) {
 			s.run(t, 0, "run", "first", "true")
 			for name, scenario := range map[string]func(*testing.T, store){
 				"commands": testCommands, "min-hold": testMinHold, "min-hold ends": testMinHoldEnds, "handles": testHandles,
-				"library": testLibrary,
+				"library": testLibrary, "resize": testResize,
 			} {
 				t.Run(name, func(t *testing.T) {
 					t.Parallel()

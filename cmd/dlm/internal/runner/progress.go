@@ -16,6 +16,8 @@ type waitState struct {
 	holders  []string
 	position int    // 0 if unknown
 	reason   string // why a key without a holder is refused
+	// otherLimit is the number of slots with which the key is in use, if that is not the wanted one.
+	otherLimit int
 	// failures counts the failed requests since the last response. cause is the last
 	// of their errors, preferably not a timeout.
 	failures int
@@ -38,6 +40,9 @@ func (s waitState) describe(elapsed time.Duration) string {
 	if len(s.holders) > 1 {
 		text += fmt.Sprintf(" and %d more", len(s.holders)-1)
 	}
+	if s.otherLimit > 0 && s.position == 0 {
+		text += "; " + resizeReason(s.otherLimit)
+	}
 	if s.reason != "" {
 		text += "; " + s.reason
 	}
@@ -45,6 +50,11 @@ func (s waitState) describe(elapsed time.Duration) string {
 		text += "; retrying: " + display.PlainError(s.cause)
 	}
 	return text
+}
+
+// resizeReason says why --resize has to wait.
+func resizeReason(limit int) string {
+	return fmt.Sprintf("the key is in use with --slots %d, which cannot change until it is idle", limit)
 }
 
 // monitor reports the state of the key until ctx ends: every second on a
@@ -89,7 +99,11 @@ func (r *request) inspect(ctx context.Context) waitState {
 	if err != nil {
 		return state
 	}
-	state = waitState{reason: state.reason, position: 1 + slices.IndexFunc(info.Waiters, func(w dlm.WaiterInfo) bool { return w.Owner == owner })}
+	position := 1 + slices.IndexFunc(info.Waiters, func(w dlm.WaiterInfo) bool { return w.Owner == owner })
+	state = waitState{reason: state.reason, position: position}
+	if r.want.Options.Resize && info.Limit != r.want.Options.Limit {
+		state.otherLimit = info.Limit
+	}
 	for _, h := range info.Holders {
 		state.holders = append(state.holders, h.Owner)
 	}
@@ -107,6 +121,9 @@ func (r *request) waitsForItself(state waitState) bool {
 	}
 	if r.want.Items != nil {
 		return len(r.want.Items)-n < r.want.Count
+	}
+	if state.otherLimit > 0 && state.position == 0 { // --resize needs every holder to leave
+		return n > 0
 	}
 	return n >= r.want.Options.Limit
 }

@@ -243,6 +243,9 @@ func (r *request) takeKey(ctx context.Context) (*dlm.Lock, error) {
 	if r.minHold > 0 {
 		ctx = sharing.WithMinHold(ctx)
 	}
+	if r.want.Options.Resize {
+		return r.resize(ctx)
+	}
 	return r.manager.Acquire(ctx, r.key, r.want.TTL, &r.want.Options)
 }
 

@@ -16,12 +16,15 @@ import (
 
 // explainTake gives an error from take its message and kind. It returns nil for nil.
 func (r *request) explainTake(ctx context.Context, err error) error {
-	if limit, ok := errors.AsType[*dlm.LimitError](err); ok {
-		return failure.Errorf(failure.Usage, "%s is in use with --slots %d, not %d; all users of a key must agree",
+	limit, mismatch := errors.AsType[*dlm.LimitError](err)
+	held, isHeld := errors.AsType[*dlm.LockConflictError](err)
+	switch {
+	case mismatch && !r.want.Options.Resize:
+		return failure.Errorf(failure.Usage, "%s is in use with --slots %d, not %d; all users of a key must agree, or add --resize to change it",
 			display.Quote(r.key), limit.Have, limit.Want)
-	}
-	held, ok := errors.AsType[*dlm.LockConflictError](err)
-	if !ok {
+	case mismatch && !isHeld:
+		held = &dlm.LockConflictError{Reason: resizeReason(limit.Have)}
+	case !isHeld:
 		return connect.StoreError(ctx, r.env.Store, err)
 	}
 	// The conflict is old news if --wait ended during an outage or a refusal.

@@ -48,6 +48,10 @@ func (t *acquireTrace) Acquire(ctx context.Context, req driver.Request) (driver.
 		t.waited = true
 		return lease, err
 	}
+	if limit, ok := errors.AsType[*driver.LimitError](err); ok {
+		t.state = waitState{otherLimit: limit.Have}
+		return lease, err
+	}
 	if t.waited && !t.wasRefused && errors.As(err, new(*driver.RefusedError)) {
 		t.wasRefused = true
 		t.refused(err)
