@@ -9,10 +9,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/go-dlm/dlm/cmd/dlm/internal/runner"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/internal/setting"
 	"github.com/go-dlm/dlm/internal/storeurl"
+	"github.com/go-dlm/dlm/internal/urltext"
 )
 
 const (
@@ -94,27 +94,16 @@ func (a *app) parseStore(text, source string) (*dlmurl.Store, error) {
 	if err != nil {
 		return nil, usageError("%s: %w", source, err)
 	}
+	if err := urltext.CheckNames(text); err != nil {
+		return nil, usageError("%s: %w", source, err)
+	}
+	if warning := urltext.NameWarning(text); warning != "" {
+		a.say("warning: %s: %s", source, warning)
+	}
 	a.warnOfFallback(store, source)
 	if trailingSpace.MatchString(text) {
 		a.say("warning: ignoring the space at the end of %s; older versions of dlm treat it as part of the name "+
 			"and use different locks; remove it on all hosts, or write %%20 to keep those locks", source)
 	}
 	return store, nil
-}
-
-// warnOfFallback warns when the user probably meant another store. --quiet does
-// not suppress it, because locks in the wrong store exclude nobody.
-func (a *app) warnOfFallback(store *dlmurl.Store, source string) {
-	_, envSet := a.LookupEnv("DLM_BACKEND")
-	parent, _ := a.LookupEnv(runner.EnvParentStore)
-	switch {
-	case a.backend == "" && a.globals.Changed("backend"):
-		a.say("warning: --backend is empty; using %s (%v)", source, store)
-	case source != defaultSource:
-	case envSet:
-		a.say("warning: DLM_BACKEND is empty; using %s (%v)", source, store)
-	case parent != "" && parent != store.String():
-		a.say("warning: the enclosing dlm run uses %s, but --backend is not inherited; using %s (%v); "+
-			"set DLM_BACKEND or repeat --backend", parent, source, store)
-	}
 }

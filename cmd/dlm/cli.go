@@ -16,6 +16,7 @@ import (
 	"github.com/go-dlm/dlm/clockskew"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/runner"
+	"github.com/go-dlm/dlm/internal/setting/settingflag"
 )
 
 // Main is the command. Its fields are what it uses of its surroundings, except
@@ -109,8 +110,18 @@ func (a *app) root() *cobra.Command {
 	for _, build := range commands {
 		root.AddCommand(build(a))
 	}
+	normalizeFlags(root)
 	root.AddCommand(urlsTopic(), &cobra.Command{Use: "exit-codes", Short: "Exit codes", Long: exitHelp})
 	return root
+}
+
+// normalizeFlags applies [settingflag.Normalize] to the flags of a command and its subcommands.
+func normalizeFlags(cmd *cobra.Command) {
+	cmd.Flags().VisitAll(settingflag.Normalize)
+	cmd.PersistentFlags().VisitAll(settingflag.Normalize)
+	for _, sub := range cmd.Commands() {
+		normalizeFlags(sub)
+	}
 }
 
 // say writes a message to standard error.

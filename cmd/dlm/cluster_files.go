@@ -16,7 +16,6 @@ import (
 
 	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/internal/daemon/clusterdir"
-	"github.com/go-dlm/dlm/internal/setting/settingflag"
 )
 
 // fileCommands change the files of a cluster, and contact no node.
@@ -109,7 +108,6 @@ func lifetimeFlags(cmd *cobra.Command, withCA bool) *clusterdir.Lifetimes {
 		cmd.Flags().DurationVar(&l.CA, "ca-valid-for", l.CA, "lifetime of the CA")
 		cmd.Flag("ca-valid-for").DefValue = "3650d"
 	}
-	cmd.Flags().VisitAll(settingflag.AcceptDays)
 	cmd.PreRunE = func(*cobra.Command, []string) error {
 		if min(l.Node, l.CA) < time.Second {
 			return usageError("the lifetime of a certificate must be at least 1s")

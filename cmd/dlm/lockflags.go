@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"time"
-	"unicode/utf8"
 
 	"github.com/spf13/pflag"
 
@@ -29,6 +28,7 @@ type lockOptions struct {
 	items        []string // if not nil, the key names a pool, and the lock is on one of these
 	exclusive    bool
 	quiet        bool
+	verbatim     bool
 	conflictCode int
 }
 
@@ -47,8 +47,9 @@ func (o *lockOptions) define(f *pflag.FlagSet) {
 	f.BoolVarP(&o.acq.Shared, "shared", "s", false, "take a shared lock")
 	f.BoolVarP(&o.exclusive, "exclusive", "x", false, "take an exclusive lock (the default)")
 	f.IntVar(&o.acq.Limit, "slots", 1, "allow this many holders at once")
-	f.BoolVar(&o.acq.Resize, "resize", false, "change the semaphore's capacity to --slots")
+	f.BoolVar(&o.acq.Resize, "resize", false, "change the key's capacity to --slots, or wait\nuntil that is possible")
 	f.StringVar(&o.acq.Label, "label", "", "name to show in dlm ls")
+	f.BoolVar(&o.verbatim, "verbatim", false, "accept a KEY or item that looks like a mistake")
 	durationVar(f, &o.ttl, "ttl", "", 30*time.Second, "expiry if the lock is not renewed")
 }
 
@@ -74,8 +75,8 @@ func (o *lockOptions) resolve(a *app) error {
 		return usageError("--slots is %d, must be between 1 and %d", slots, maxSlots)
 	case o.acq.Shared && (slots > 1 || o.exclusive):
 		return usageError("--shared cannot be combined with --slots or --exclusive")
-	case o.acq.Resize && (slots == 1 || o.acq.NoWait):
-		return usageError("--resize needs --slots of 2 or more, and cannot be combined with --no-wait")
+	case o.acq.Resize && (!o.flags.Changed("slots") || o.acq.NoWait || o.acq.Shared):
+		return usageError("--resize needs --slots, and cannot be combined with --no-wait or --shared")
 	case o.conflictCode < 0 || o.conflictCode > 255:
 		return usageError("--conflict-exit-code is %d, must be between 0 and 255", o.conflictCode)
 	}
@@ -114,19 +115,5 @@ func (o *lockOptions) resolveLabel() error {
 		label = fmt.Sprintf("%s@%.52s:%d", label, setting.Label(host), os.Getpid())
 	}
 	o.acq.Label = label
-	return nil
-}
-
-// checkKey validates a key before the store is opened.
-func (a *app) checkKey(key string) error {
-	switch {
-	case key == "":
-		return usageError("KEY is empty")
-	case len(key) > dlm.MaxKeyLen:
-		return usageError("KEY has %d bytes, must have at most %d", len(key), dlm.MaxKeyLen)
-	case !utf8.ValidString(key):
-		return usageError("KEY %q is not valid UTF-8", key)
-	}
-	a.warnIfURL(key)
 	return nil
 }

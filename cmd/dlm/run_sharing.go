@@ -2,7 +2,6 @@ package main
 
 import (
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/pflag"
@@ -53,15 +52,11 @@ func (o *runOptions) resolveSharing(a *app) error {
 	if err := o.resolveShards(); err != nil {
 		return err
 	}
-	for _, list := range o.itemLists {
-		for item := range strings.SplitSeq(list, ",") {
-			// "a, b" on one host and "a,b" on another must mean the same keys.
-			o.items = append(o.items, strings.TrimSpace(item))
-		}
+	var err error
+	if o.items, err = parseItems(o.itemLists, o.verbatim); err != nil {
+		return err
 	}
 	switch {
-	case slices.Contains(o.items, ""):
-		return usageError("--any has an empty item; write --any a,b,c")
 	case o.flags.Changed("count") && o.items == nil:
 		return usageError("--count needs --any")
 	case o.count < 1 || o.count > dlm.MaxMultiKeys:

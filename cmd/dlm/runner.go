@@ -10,13 +10,14 @@ import (
 // runnerEnv validates the key and the store's URL, and returns the surroundings of
 // dlm run or dlm acquire.
 func (a *app) runnerEnv(opts *lockOptions, key string) (runner.Env, error) {
-	if err := a.checkKey(key); err != nil {
+	if err := a.checkKeyToLock(opts, key); err != nil {
 		return runner.Env{}, err
 	}
 	store, err := a.store()
 	if err != nil {
 		return runner.Env{}, err
 	}
+	a.warnOfLocalStore(opts, store)
 	return runner.Env{
 		Store:          store,
 		ConnectTimeout: a.connectLimit(),

@@ -90,7 +90,7 @@ func NewConfig() *Config {
 	f.StringVar(&c.logLevel, "log-level", "info", "debug, info, warn or error")
 	f.StringVar(&c.logFormat, "log-format", "text", "text or json")
 	f.DurationVar(&c.drainLimit, "drain-timeout", 10*time.Second, "time for calls to finish on shutdown")
-	f.VisitAll(settingflag.AcceptDays)
+	f.VisitAll(settingflag.Normalize)
 	return c
 }
 

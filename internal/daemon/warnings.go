@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"net/url"
 	"strings"
+
+	"github.com/go-dlm/dlm/internal/urltext"
 )
 
 // settingWarnings describes settings that are valid but cannot work as they were meant.
@@ -12,6 +14,11 @@ func (c *Config) settingWarnings() (warnings []string) {
 		if advice := allowedHostAdvice(host); advice != "" {
 			warnings = append(warnings, fmt.Sprintf("allowed-hosts: %q never matches; %s", host, advice))
 		}
+	}
+	if err := urltext.CheckNames(c.storeURL); err != nil {
+		warnings = append(warnings, "store: "+err.Error())
+	} else if warning := urltext.NameWarning(c.storeURL); warning != "" {
+		warnings = append(warnings, "store: "+warning)
 	}
 	if chain := c.credentials.inUse()["tls-cert"]; chain != nil {
 		if err := checkHostNames(chain[0]); err != nil {

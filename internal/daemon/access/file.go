@@ -17,6 +17,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/internal/apiconv"
 	"github.com/go-dlm/dlm/internal/daemon/yamlflags"
+	"github.com/go-dlm/dlm/internal/setting"
 )
 
 var (
@@ -54,6 +55,11 @@ func CheckEntry(name string, prefixes, permissions []string) error {
 	}
 	if slices.ContainsFunc(prefixes, func(prefix string) bool { return prefix == "" || !utf8.ValidString(prefix) }) {
 		problems = append(problems, "a prefix must be UTF-8 and not empty; leave the prefixes out to allow all keys")
+	}
+	for _, prefix := range prefixes {
+		if err := setting.CheckName(prefix); err != nil {
+			problems = append(problems, fmt.Sprintf("the prefix %q %v", prefix, err))
+		}
 	}
 	if len(problems) > 0 {
 		return fmt.Errorf("client %q: %s", name, strings.Join(problems, "; "))

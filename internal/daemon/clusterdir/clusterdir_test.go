@@ -265,11 +265,11 @@ func TestClientChangesKeepEdits(t *testing.T) {
 		"# Ask Kim first.\n\n" + `{"ops": {"certificate-names": ["ops"]}}`: false,
 	} {
 		f.write("n2/clients.yaml", text)
-		f.must(f.AddClient(Client{Name: "123", Prefixes: []string{`a: "b", #c/`, "é\t"}, Permissions: []string{"force"}}))
+		f.must(f.AddClient(Client{Name: "123", Prefixes: []string{`a: "b", #c/`, "é\t/"}, Permissions: []string{"force"}}))
 		req := &http.Request{Header: http.Header{"Authorization": {"Bearer " + f.files()["clients/123.token"]}}}
 		client, err := daemontest.Auth(t, f.path("n2/clients.yaml")).Authenticate(req)
 		daemontest.Must(t, err)
-		daemontest.Must(t, errors.Join(client.Authorize(access.Force, `a: "b", #c/1`), client.Authorize(access.Force, "é\t")))
+		daemontest.Must(t, errors.Join(client.Authorize(access.Force, `a: "b", #c/1`), client.Authorize(access.Force, "é\t/")))
 		if client.Authorize(access.Force, "a") == nil || client.Require(access.Acquire) == nil {
 			t.Errorf("%q: the client may do too much", text)
 		}

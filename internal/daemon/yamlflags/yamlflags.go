@@ -148,13 +148,14 @@ func scalar(n *yaml.Node) (string, error) {
 var expected = map[string]string{
 	"bool":     "true or false",
 	"int":      "a whole number",
+	"int64":    "a whole number",
 	"float64":  "a number",
 	"duration": "a duration with a unit, such as 30s, 5m or 1d",
 }
 
 // Set sets a flag. After an error the flag has its default value.
 func Set(flag *pflag.Flag, value string) error {
-	settingflag.AcceptDays(flag)
+	settingflag.Normalize(flag)
 	err := flag.Value.Set(value)
 	if want := expected[flag.Value.Type()]; err != nil && want != "" {
 		_ = flag.Value.Set(flag.DefValue) // a default always parses

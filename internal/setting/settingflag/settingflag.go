@@ -3,6 +3,7 @@ package settingflag
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -11,11 +12,28 @@ import (
 	"github.com/go-dlm/dlm/internal/setting"
 )
 
-// AcceptDays makes a duration flag use [setting.ParseDuration]. It ignores other flags.
-func AcceptDays(flag *pflag.Flag) {
-	if _, done := flag.Value.(durationValue); !done && flag.Value.Type() == "duration" {
-		flag.Value = durationValue{flag.Value}
+// leadingZeros matches the zeros that make pflag read a number as octal.
+var leadingZeros = regexp.MustCompile(`^([+-]?)0[0_]*(\d)`)
+
+// Normalize makes a duration flag use [setting.ParseDuration], and an integer flag read
+// 010 as ten. It ignores other flags.
+func Normalize(flag *pflag.Flag) {
+	switch flag.Value.(type) {
+	case durationValue, integerValue:
+		return
 	}
+	switch strings.TrimRight(flag.Value.Type(), "0123456789") {
+	case "duration":
+		flag.Value = durationValue{flag.Value}
+	case "int", "uint":
+		flag.Value = integerValue{flag.Value}
+	}
+}
+
+type integerValue struct{ pflag.Value }
+
+func (v integerValue) Set(text string) error {
+	return v.Value.Set(leadingZeros.ReplaceAllString(setting.TrimName(text), "$1$2"))
 }
 
 type durationValue struct{ pflag.Value }

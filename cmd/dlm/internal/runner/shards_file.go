@@ -14,6 +14,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/internal/reload"
+	"github.com/go-dlm/dlm/internal/setting"
 	"github.com/go-dlm/dlm/internal/shard"
 )
 
@@ -105,7 +106,7 @@ func parseShardNames(text string) ([]string, error) {
 	text = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
 	var names []string
 	for i, line := range strings.Split(text, "\n") {
-		name := strings.TrimFunc(line, func(r rune) bool { return unicode.IsSpace(r) || unicode.Is(unicode.Cf, r) })
+		name := setting.TrimName(line)
 		switch {
 		case name == "" || name[0] == '#':
 		case strings.ContainsFunc(name, unicode.IsControl):
