@@ -19,6 +19,7 @@ import (
 	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
+	"github.com/go-dlm/dlm/internal/pgurl"
 )
 
 const pkg = pgsql.Package
@@ -137,6 +138,7 @@ func (o *Options) classify(err error) error {
 	if err == nil || storeerr.HadNoEffect(err) {
 		return err
 	}
+	err = pgurl.CauseFirst(err)
 	if evidence, ok := errors.AsType[advisory.PoolingError](err); ok {
 		return problem(ProblemPooling, nil, "%s: advisory locks do not work through a pooler in transaction mode; "+
 			"connect directly, or use session pooling", evidence)

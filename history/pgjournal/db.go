@@ -25,7 +25,7 @@ type database struct {
 func (d *database) Query(ctx context.Context, s sqljournal.Statement, row func(sqljournal.Scan) error) error {
 	rows, err := d.pool.Query(ctx, s.SQL, s.Args...)
 	if err != nil {
-		return err
+		return pgurl.CauseFirst(err)
 	}
 	defer rows.Close()
 	for rows.Next() {
@@ -43,7 +43,7 @@ func (d *database) Exec(ctx context.Context, statements []sqljournal.Statement, 
 		return errors.New("the journal was opened for reading")
 	}
 	begin, commit := []sqljournal.Statement{{SQL: "BEGIN ISOLATION LEVEL READ COMMITTED"}}, []sqljournal.Statement{{SQL: "COMMIT"}}
-	return d.pool.SendBatch(ctx, batchOf(slices.Concat(begin, statements, commit))).Close()
+	return pgurl.CauseFirst(d.pool.SendBatch(ctx, batchOf(slices.Concat(begin, statements, commit))).Close())
 }
 
 func batchOf(statements []sqljournal.Statement) *pgx.Batch {
@@ -57,7 +57,7 @@ func batchOf(statements []sqljournal.Statement) *pgx.Batch {
 func (d *database) Now(ctx context.Context) (time.Time, error) {
 	var micros int64
 	err := d.pool.QueryRow(ctx, "SELECT CAST(extract(epoch FROM now()) * 1000000 AS bigint)").Scan(&micros)
-	return time.UnixMicro(micros), err
+	return time.UnixMicro(micros), pgurl.CauseFirst(err)
 }
 
 // sampleBytes is how much of the table Size reads.
@@ -68,12 +68,12 @@ func (d *database) Size(ctx context.Context, limit int64) (size int64, err error
 	var table int64
 	err = d.pool.QueryRow(ctx, "SELECT pg_total_relation_size(CAST($1 AS regclass)), pg_relation_size(CAST($1 AS regclass))", d.holds).Scan(&size, &table)
 	if err != nil || size < limit {
-		return size, err
+		return size, pgurl.CauseFirst(err)
 	}
 	share := sampleBytes / float64(max(table, sampleBytes))
 	query := fmt.Sprintf("SELECT coalesce(sum(%s), 0) FROM %s TABLESAMPLE SYSTEM (%f)", sqljournal.RowSizeSQL, d.holds, 100*share)
 	err = d.pool.QueryRow(ctx, query).Scan(&size)
-	return int64(float64(size) / share), err
+	return int64(float64(size) / share), pgurl.CauseFirst(err)
 }
 
 func (*database) Capacity(context.Context) (int64, error) { return math.MaxInt64, nil }

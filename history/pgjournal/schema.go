@@ -27,7 +27,8 @@ func (c *config) setUp(ctx context.Context, d *database, j *sqljournal.Journal) 
 	}
 	err = pgx.BeginTxFunc(ctx, d.pool, pgx.TxOptions{IsoLevel: pgx.ReadCommitted}, func(tx pgx.Tx) error { return c.createTables(ctx, tx, j) })
 	if err != nil {
-		return fmt.Errorf("cannot create the tables in schema %q; open the journal once as a role that may: %w", c.schema, err)
+		return fmt.Errorf("cannot create the tables in schema %q; run `dlm schema apply`, or open the journal once as a role that may: %w",
+			c.schema, pgurl.CauseFirst(err))
 	}
 	return j.Check(ctx)
 }
