@@ -35,6 +35,8 @@ type Location struct {
 	Rate int
 	// Open opens the journal. The context bounds only this call.
 	Open func(ctx context.Context, access Access) (Journal, error)
+	// Schema creates the tables in advance, and grants their use. It is nil for a file.
+	Schema dlmurl.Schema
 }
 
 // String names the journal, without credentials.

@@ -69,6 +69,10 @@ func GrantSQL(account string, opts *Options) (string, error) {
 var accountPart = regexp.MustCompile(`^(?:'([\w .%/:@$+*-]+)'|([\w .%/:@$+*-]+))$`)
 
 func (o *Options) grantStatement(account string) (string, error) {
+	return grantOn(o.quotedTable(), "SELECT, INSERT, UPDATE, DELETE", account)
+}
+
+func grantOn(quotedTable, privileges, account string) (string, error) {
 	parts := []string{account}
 	if at := strings.LastIndexByte(account, '@'); at >= 0 {
 		parts = []string{account[:at], account[at+1:]}
@@ -81,8 +85,8 @@ func (o *Options) grantStatement(account string) (string, error) {
 		parts[i] = "`" + match[1] + match[2] + "`"
 	}
 	// Without this mode, MariaDB would create a missing account, with no password.
-	return "/*M! SET STATEMENT sql_mode = 'NO_AUTO_CREATE_USER' FOR */\nGRANT SELECT, INSERT, UPDATE, DELETE ON " +
-		o.quotedTable() + " TO " + strings.Join(parts, "@"), nil
+	return "/*M! SET STATEMENT sql_mode = 'NO_AUTO_CREATE_USER' FOR */\nGRANT " + privileges + " ON " +
+		quotedTable + " TO " + strings.Join(parts, "@"), nil
 }
 
 // CreateSchema creates the table if it is missing, for which the account needs CREATE.

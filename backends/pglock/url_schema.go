@@ -10,6 +10,9 @@ import (
 	"github.com/go-dlm/dlm/internal/pgurl"
 )
 
+// PoolConfig implements pgurl.Database.
+func (p *postgresURL) PoolConfig() *pgxpool.Config { return p.pool }
+
 // SQL implements dlmurl.Schema.
 func (p *postgresURL) SQL(roles ...string) (string, error) {
 	grants, err := p.grantSQL(roles)
@@ -43,7 +46,7 @@ func (p *postgresURL) Apply(ctx context.Context, roles ...string) error {
 	if grants != "" {
 		// Concurrent GRANTs on one object fail.
 		if _, err := pool.Exec(ctx, pgurl.LockSchemaSQL+";"+grants); err != nil {
-			return fmt.Errorf("the tables exist, but granting permissions failed: %w", err)
+			return fmt.Errorf("the tables exist, but granting permissions failed: %w", pgurl.CauseFirst(err))
 		}
 	}
 	return b.requireRefresh(ctx)

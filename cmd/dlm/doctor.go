@@ -14,6 +14,7 @@ import (
 	"github.com/go-dlm/dlm/cmd/dlm/internal/connect"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/internal/fencetable"
 	"github.com/go-dlm/dlm/internal/sqlitefile"
 )
 
@@ -27,13 +28,13 @@ type findingJSON struct {
 }
 
 func (a *app) doctorCommand() *cobra.Command {
-	var asJSON, strict bool
+	var asJSON, strict, fencing bool
 	var servers []string
 	cmd := &cobra.Command{
 		Use:   "doctor",
 		Short: "Check that the store is configured safely for locks",
-		Long: `Check the store's configuration and the journal. Findings are printed worst
-first, with a fix:
+		Long: `Check the store's configuration, the journal, and on PostgreSQL and MySQL the
+table for fencing. Findings are printed worst first, with a fix:
 
   critical  locks do not work, or can be lost in normal operation
   warning   locks work, with weaker guarantees or without their history
@@ -41,6 +42,7 @@ first, with a fix:
   ok        no problem
 
 The exit code is 78 if a finding is critical, such as an unreachable server.
+Locks work without the table for fencing, so it counts only with --fencing.
 
 doctor changes no settings and no existing locks. Like every command, it creates
 a missing SQLite file, and with create_schema=true it creates or upgrades the
@@ -61,15 +63,31 @@ Locks depend on that clock only if Redis or an SQL server runs on this machine.`
 			if err != nil {
 				return err
 			}
+			host, canFence := store.Schema.(fencetable.Host)
+			if fencing && !canFence {
+				return usageError("--fencing checks a table in PostgreSQL or MySQL, but the store is %v", store)
+			}
 			return a.withManagerOn(cmd.Context(), store, func(ctx context.Context, m *dlm.Manager) error {
 				journal := make(chan []dlm.Finding, 1)
 				go func() { journal <- a.checkJournal(ctx, store) }()
-				return a.doctor(ctx, store, m, clock, journal, asJSON, strict)
+				more := func(ofStore []dlm.Finding) []dlm.Finding {
+					select {
+					case findings := <-journal:
+						if canFence && !slices.ContainsFunc(ofStore, preventsLogin) {
+							findings = append(findings, a.checkFencing(ctx, host.Fence(), fencing))
+						}
+						return findings
+					case <-ctx.Done():
+						return nil
+					}
+				}
+				return a.doctor(ctx, store, m, clock, more, asJSON, strict)
 			})
 		},
 	}
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	cmd.Flags().BoolVar(&strict, "strict", false, "also exit with 78 for a warning")
+	cmd.Flags().BoolVar(&fencing, "fencing", false, "exit with 78 unless fencing tokens can be checked in the store's database")
 	cmd.Flags().StringSliceVar(&servers, "ntp", nil, "NTP `servers` to compare the clock with, as HOST[:PORT]")
 	return cmd
 }
@@ -112,9 +130,9 @@ func (a *app) checkStore(ctx context.Context, store *dlmurl.Store, m *dlm.Manage
 	return append(findings, store.Notes...), nil
 }
 
-// doctor checks the store, and adds the findings of the clock and the journal unless they are nil.
+// doctor checks the store, and adds the findings of the clock and of more unless they are nil.
 func (a *app) doctor(ctx context.Context, store *dlmurl.Store, m *dlm.Manager, clock *clockskew.Checker,
-	journal <-chan []dlm.Finding, asJSON, strict bool,
+	more func(ofStore []dlm.Finding) []dlm.Finding, asJSON, strict bool,
 ) error {
 	findings, err := a.checkStore(ctx, store, m)
 	if err != nil {
@@ -127,11 +145,9 @@ func (a *app) doctor(ctx context.Context, store *dlmurl.Store, m *dlm.Manager, c
 		}
 		findings = append(findings, clockFindings(r)...)
 	}
-	if journal != nil {
-		select {
-		case more := <-journal:
-			findings = append(findings, more...)
-		case <-ctx.Done():
+	if more != nil {
+		findings = append(findings, more(findings)...)
+		if ctx.Err() != nil {
 			return ctx.Err()
 		}
 	}

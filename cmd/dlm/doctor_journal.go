@@ -37,6 +37,9 @@ func (a *app) checkJournal(ctx context.Context, store *dlmurl.Store) []dlm.Findi
 		default:
 			f.Severity, f.Detail = dlm.SeverityWarning, "holds are not recorded ("+j.String()+"): "+display.PlainError(err)
 			f.Fix = "repair the journal, or set DLM_JOURNAL to another one or to off"
+			if loc := j.location.Load(); loc != nil && loc.Schema != nil {
+				f.Fix += "; `dlm schema apply --grant ROLE` creates its tables and grants their use"
+			}
 		}
 	case isDaemon(store):
 		return nil

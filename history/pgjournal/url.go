@@ -48,7 +48,7 @@ func parseURL(text string, env dlmurl.Env) (*history.Location, error) {
 	c := &config{pool: pool, create: !u.Params.Has("create_schema") || u.Bool("create_schema")}
 	schema, prefix := pgurl.Names(u)
 	c.schema, c.prefix = cmp.Or(schema, defaultSchema), prefix+"history_"
-	loc := &history.Location{Name: "postgres", Addrs: pgurl.Addrs(pool.ConnConfig), Open: c.open}
+	loc := &history.Location{Name: "postgres", Addrs: pgurl.Addrs(pool.ConnConfig), Open: c.open, Schema: c.newSetup()}
 	c.retention, loc.Rate = sqljournal.TakeParams(u)
 	for _, name := range pgurl.StoreParams { // so that a store's URL works unchanged
 		u.Take(name)
@@ -72,14 +72,18 @@ func (c *config) open(ctx context.Context, access history.Access) (history.Journ
 		return nil, err
 	}
 	d := &database{pool: pool, holds: c.table("holds"), readOnly: access == history.ReadOnly}
-	j := sqljournal.New(d, &sqljournal.Dialect{
-		Table: c.table, Index: func(name string) string { return pgx.Identifier{c.prefix + name}.Sanitize() },
-		Bytes: "bytea", Max: "greatest", Min: "least", Contains: "position(CAST(%[2]s AS bytea) IN %[1]s) > 0",
-	}, c.retention)
+	j := c.newJournal(d)
 	if err := c.setUp(ctx, d, j); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
 	return j, nil
+}
+
+func (c *config) newJournal(db sqljournal.DB) *sqljournal.Journal {
+	return sqljournal.New(db, &sqljournal.Dialect{
+		Table: c.table, Index: func(name string) string { return pgx.Identifier{c.prefix + name}.Sanitize() },
+		Bytes: "bytea", Max: "greatest", Min: "least", Contains: "position(CAST(%[2]s AS bytea) IN %[1]s) > 0",
+	}, c.retention)
 }
 
 func (c *config) table(name string) string {

@@ -43,6 +43,22 @@ var fenceMutants = []mutant{
 		test: "^TestWaitIsBounded$",
 	},
 	{
+		name: "fence/setup-hides-an-existing-table",
+		file: "backends/pglock/url_fence.go",
+		old:  "AND other IS NOT NULL",
+		new:  "AND false",
+		pkg:  "./tests/cmd",
+		test: "^TestSetupPostgres$/^existing_table$",
+	},
+	{
+		name: "fence/locktx-gives-up-on-a-working-holder",
+		file: "backends/pglock/tx.go",
+		old:  "a.state = 'active' AND",
+		new:  "false AND",
+		pkg:  "./tests/fence",
+		test: "^TestPausedHolderOfLockTx$/^working$",
+	},
+	{
 		name: "secure/client-releases-a-foreign-lock",
 		file: "secure/gate.go",
 		old:  "case h.id != c.client:",

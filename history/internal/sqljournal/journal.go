@@ -16,6 +16,9 @@ import (
 // Version is the stored format.
 const Version = 1
 
+// Tables are the names that [Dialect.Table] is given.
+var Tables = []string{"meta", "holds", "writers", "runs", "gaps"}
+
 // ErrNoSpace reports that records must be deleted before more can be added.
 var ErrNoSpace = errors.New("the disk is almost full")
 
@@ -87,7 +90,7 @@ type Journal struct {
 // New returns a journal in a database. Closing the journal closes db.
 func New(db DB, dialect *Dialect, retention Retention) *Journal {
 	pairs := []string{"{bytes}", dialect.Bytes, "{max}", dialect.Max, "{min}", dialect.Min, "{durable}", "CAST('" + durablePrefix + "' AS " + dialect.Bytes + ")"}
-	for _, table := range []string{"meta", "holds", "writers", "runs", "gaps"} {
+	for _, table := range Tables {
 		pairs = append(pairs, "{"+table+"}", dialect.Table(table))
 	}
 	for _, index := range []string{byTime, byKey, byLoss} {

@@ -74,7 +74,10 @@ const (
 )
 
 // Schema returns the statements that create the journal.
-func (j *Journal) Schema() []Statement {
+func (j *Journal) Schema() []Statement { return j.SchemaWith(fmt.Sprint(rand.Int64())) }
+
+// SchemaWith is Schema with an SQL expression for the journal's random number.
+func (j *Journal) SchemaWith(number string) []Statement {
 	var span strings.Builder
 	fmt.Fprintf(&span, "CASE WHEN state = %d THEN %d WHEN state = %d THEN %d", stateAmendment, spanAmendment, stateHeld, spanOpen)
 	for class, limit := range spanLimits {
@@ -89,7 +92,7 @@ func (j *Journal) Schema() []Statement {
 	return []Statement{
 		j.sql(`CREATE TABLE {meta} (id integer PRIMARY KEY CHECK (id = 1), version bigint NOT NULL, since bigint NOT NULL,
 			pruned bigint NOT NULL, excess bigint NOT NULL, max_age bigint NOT NULL, max_size bigint NOT NULL, number bigint NOT NULL)`),
-		j.sql(fmt.Sprintf("INSERT INTO {meta} VALUES (1, %d, 0, 0, 0, 0, 0, %d)", Version, rand.Int64())),
+		j.sql(fmt.Sprintf("INSERT INTO {meta} VALUES (1, %d, 0, 0, 0, 0, 0, %s)", Version, number)),
 		j.sql("CREATE TABLE {holds} (" + holds.String() + "span integer GENERATED ALWAYS AS (" + span.String() + ") STORED, " +
 			"PRIMARY KEY (lock_key, token, owner))"),
 		j.sql("CREATE INDEX {by_time} ON {holds} (span, started, token, lock_key)"),
