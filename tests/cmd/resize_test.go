@@ -3,7 +3,16 @@ package cmd_test
 import (
 	"strings"
 	"testing"
+
+	"github.com/go-dlm/dlm/tests/servers"
 )
+
+// TestEveryStore has the other stores.
+func TestResizeOnRaft(t *testing.T) {
+	t.Parallel()
+	node := servers.StartDLMCluster(t, 1, servers.DLMConfig{})[0]
+	testResize(t, store{url: "dlm://" + node.Addr()})
+}
 
 // testResize changes the number of slots of a key that is in use. The change is immediate
 // or waits for the holder, depending on the store and the numbers.
