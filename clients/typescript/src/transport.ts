@@ -4,6 +4,7 @@ import * as https from "node:https";
 import { isIP, isIPv6, type Socket } from "node:net";
 import { connect } from "node:tls";
 import { onAbort } from "./async.js";
+import { decompress } from "./compression.js";
 import { codeOf, messageOf, UnavailableError } from "./errors.js";
 import type { Settings } from "./settings.js";
 import type { Endpoint } from "./url.js";
@@ -42,6 +43,17 @@ export function addressOf({ ip, port }: Target): string {
   return hostPort(ip, port);
 }
 
+/** Leaves out the default port, because some proxies compare the header with their routes as text. */
+export function hostHeader({ host, port }: Target, secure: boolean): string {
+  return hostPort(host, port).replace(secure ? /:443$/ : /:80$/, "");
+}
+
+/**
+ * Node's strict parser refuses valid responses, such as those with a folded header or a later HTTP/1.x. It is strict to protect
+ * programs that forward messages, and this client forwards none.
+ */
+const parserOptions = { insecureHTTPParser: true, maxHeaderSize: 64 << 10 };
+
 /** Idle connections are closed before a NAT gateway or a proxy is likely to drop them. */
 const agentOptions = { keepAlive: true, timeout: 30_000 };
 
@@ -70,13 +82,16 @@ export class HttpTransport implements Transport {
     const bearer = token();
     const options: https.RequestOptions = {
       agent: this.#agent,
+      ...parserOptions,
       method: "POST",
       host: target.ip,
       port: target.port,
       servername: isIP(target.host) ? "" : target.host,
       path: `${path}/dlm.v1.${method}`,
       headers: {
-        host: hostPort(target.host, target.port),
+        host: hostHeader(target, Boolean(tls)),
+        "user-agent": "dlm-client-node",
+        "accept-encoding": "identity", // without it, a proxy may choose any compression
         "content-type": "application/json",
         ...(bearer ? { authorization: `Bearer ${bearer}` } : {}),
       },
@@ -91,7 +106,13 @@ export class HttpTransport implements Transport {
         const chunks: Buffer[] = [];
         response.on("data", (chunk: Buffer) => chunks.push(chunk)).on("error", fail);
         const head = { status: response.statusCode ?? 0, retryAfter: response.headers["retry-after"] };
-        response.on("end", () => resolve({ ...head, body: Buffer.concat(chunks).toString() }));
+        response.on("end", () => {
+          try {
+            resolve({ ...head, body: decompress(Buffer.concat(chunks), response.headers["content-encoding"]).toString() });
+          } catch (error) {
+            fail(error);
+          }
+        });
       });
       request.on("error", fail).end(JSON.stringify(body));
       // The option `signal` would do the same, but adds several listeners to each request.
