@@ -1,14 +1,17 @@
 #!/usr/bin/env bash
 # Installs the Python tools, once, and prints the directory of their programs.
 # All clones share the installation, which is in the user's cache.
-# With the argument "servers", it installs the servers of the long tests instead.
+# With the argument "servers", it installs the web frameworks and servers of the tests instead.
 set -euo pipefail
 
 python=3.12
-# Python packages, by their names on PyPI. Only the released clients that `make compat` runs need h11 and httpx.
+# Python packages, by their names on PyPI. Only the released clients that `make compat` runs need httpx.
 packages=(build=1.6.1 dnspython=2.8.0 gevent=25.9.1 h11=0.16.0 hatchling=1.32.4 httpx=0.28.1 mypy=1.20.0 pip=26.2.1 pytest=9.1.1 ruff=0.16.9)
+# Tools that patch the interpreter, for tests/test_patched.py. httpx brings AnyIO, which the tests use too.
+packages+=(eventlet=0.40.4 freezegun=1.5.5 httpretty=1.1.4 nest-asyncio=1.6.0 pyfakefs=6.0.0 pytest-socket=0.7.0)
+packages+=(responses=0.26.1 time-machine=3.2.0 uvloop=0.22.1 vcrpy=8.1.1)
 if [[ ${1:-} == servers ]]; then
-	packages=(celery=5.6.3 django=6.0.3 fastapi=0.136.3 gevent=25.9.1 gunicorn=25.3.0 pytest=9.1.1 redis=7.4.0 uvicorn=0.48.0)
+	packages=(celery=5.6.3 django=6.0.3 fastapi=0.136.3 gevent=25.9.1 gunicorn=25.3.0 h11=0.16.0 psycopg=3.3.3 pytest=9.1.1 redis=7.4.0 uvicorn=0.48.0)
 fi
 
 # Other versions get another directory, so older checkouts keep working.

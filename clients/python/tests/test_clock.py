@@ -1,11 +1,11 @@
 """The clock of the leases."""
 
 import sys
-import time
 
 import pytest
 
 import dlm_client as dlm
+from dlm_client._unpatched import time
 from dlm_client.testing import FakeClient
 
 

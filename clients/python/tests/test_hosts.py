@@ -1,4 +1,4 @@
-"""Finalizers, interpreter shutdown and gevent, against a server on the loopback interface."""
+"""Finalizers, interpreter shutdown, greenlets and thread pools, against a server on the loopback interface."""
 
 import asyncio
 import contextlib
@@ -13,6 +13,7 @@ import textwrap
 import threading
 from pathlib import Path
 
+import anyio.to_thread
 import pytest
 from fakes import Daemon
 
@@ -36,15 +37,25 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.wfile.write(b"HTTP/1.1 %d -\r\nContent-Length: %d\r\n\r\n%s" % (status, len(content), content))
 
 
-@pytest.fixture
-def server():
+@contextlib.contextmanager
+def serving(daemon, tls=None):
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        server.daemon, server.mutex, server.served = Daemon(), threading.Lock(), queue.SimpleQueue()
+        if tls:
+            server.socket = tls.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
+        server.daemon, server.mutex, server.served = daemon, threading.Lock(), queue.SimpleQueue()
         server.url = f"dlm://127.0.0.1:{server.server_port}?timeout=1m"
         server.handle_error = lambda *_: None  # a client has exited
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        try:
+            yield server
+        finally:
+            server.shutdown()
+
+
+@pytest.fixture
+def server():
+    with serving(Daemon()) as server:
         yield server
-        server.shutdown()
 
 
 @pytest.fixture
@@ -233,3 +244,50 @@ def test_gevent(server, imported):
     output = run_program(server.url, source, patch)
     assert output == "the process forked during the call, which belongs to the parent True\n"
     assert list(server.daemon.holders) == ["own"]
+
+
+GREENLETS = {
+    "gevent": "import gevent as green, gevent.monkey\ngevent.monkey.patch_all()",
+    "eventlet": "import warnings\nwarnings.simplefilter('ignore')\nimport eventlet as green\ngreen.monkey_patch()",
+}
+
+
+@pytest.mark.parametrize("patch", GREENLETS.values(), ids=GREENLETS)
+def test_main_greenlet_yields_in_its_first_wait(server, patch):
+    source = """
+        green.spawn(client.acquire("k").release)
+        client.acquire("k", wait=10).release()
+    """
+    run_program(server.url, source, patch)
+    assert (server.daemon.token, server.daemon.holders) == (2, {})
+
+
+def test_eventlets_handlers_are_used_only_by_its_thread(server):
+    source = """
+        import logging, sys
+        handler = logging.StreamHandler(sys.stdout)
+        logging.getLogger("dlm_client").addHandler(handler)
+
+        async def warn(_):
+            dlm_client._threads.warn("warned")
+        with handler.lock:  # another thread that waited for this lock would never be woken
+            caller = green.spawn(lambda: client._runner.submit(warn).wait())
+            client.get("k")
+        caller.wait()
+        client.get("k")
+    """
+    assert run_program(server.url, source, GREENLETS["eventlet"]) == "warned\n"
+
+
+def test_waiters_leave_the_holder_a_thread_of_anyios_pool(client):
+    async def request():  # as FastAPI runs a synchronous dependency, and then the handler
+        lock = await anyio.to_thread.run_sync(lambda: client.acquire("k", wait=30))
+        await anyio.to_thread.run_sync(lock.release)
+
+    async def main():
+        limiter = anyio.to_thread.current_default_thread_limiter()
+        limiter.total_tokens = 2
+        await asyncio.gather(*(request() for _ in range(4)))
+        return limiter.total_tokens
+
+    assert asyncio.run(main()) == 2

@@ -1,15 +1,16 @@
 """Real sockets, against a server on the loopback interface."""
 
 import contextlib
+import gzip
 import http.server
 import os
 import select
 import shutil
 import socket
 import ssl
-import subprocess
 import threading
 import time
+import zlib
 from types import SimpleNamespace
 
 import dns.resolver
@@ -17,7 +18,7 @@ import pytest
 from fakes import run_on
 
 import dlm_client as dlm
-from dlm_client import _config, _loop, _poller, _runner, _session
+from dlm_client import _config, _exchange, _loop, _poller, _runner, _session, _unpatched
 from dlm_client._http import Http, Node
 
 OK = b'HTTP/1.1 200 OK\r\nContent-Length: 11\r\n\r\n{"lock":{}}'
@@ -57,17 +58,6 @@ def server(monkeypatch):
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         yield server
         server.shutdown()
-
-
-@pytest.fixture(scope="module")
-def certs(tmp_path_factory):
-    """Self-signed certificates for locks.test, and a key with a password."""
-    directory = tmp_path_factory.mktemp("certs")
-    request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -addext subjectAltName=DNS:locks.test"
-    commands = [f"{request} -subj /CN={name} -keyout {name}.key -out {name}.crt" for name in ("old", "new")]
-    for command in [*commands, "pkey -in old.key -aes128 -passout pass:word -out encrypted.key"]:
-        subprocess.run(["openssl", *command.split()], cwd=directory, check=True, capture_output=True)
-    return directory
 
 
 def server_context(certs, name):
@@ -229,7 +219,7 @@ def post_all(server, url, steps):
         (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\n{\r\n1\r\n}\r\n0\r\n\r\n", (200, b"{}", ""), 1),
         (b"HTTP/1.0 429 No\r\nRetry-After: 7\r\n\r\nslow", (429, b"slow", "7"), 2),
         (b"HTTP/1.1 103 Hint\r\n\r\nHTTP/1.1 204 OK\r\nConnection: close\r\n\r\n", (204, b"", ""), 2),
-        (b"HTTP/1.1 200 OK\nTRANSFER-ENCODING:chunked\n\n2;a=b\n{}\n0\nTrailer: x\n\n", (200, b"{}", ""), 1),
+        (b"HTTP/1.1 200 OK\nTRANSFER-ENCODING:chunked\n\n2;a=b\r\n{}\r\n0\r\nT: x\r\n\r\n", (200, b"{}", ""), 1),
         (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\n{}\r\n0\r\n\r\n", False, 2),
         (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip\r\n\r\n{}", False, 2),
         (b"HTTP/1.1 200 OK\r\nContent-Length: -1\r\n\r\n{}", False, 2),
@@ -245,6 +235,83 @@ def test_forms_of_responses(server, response, result, connections):
     server.responses.append(response)
     assert post_all(server, "dlm://a", [bool, bool]) == [result, (200, b'{"lock":{}}', "")]
     assert len({request.port for request in server.seen}) == connections
+
+
+def encoded(coding, content):
+    head = b"HTTP/1.0 200 OK\r\nContent-Encoding: %s\r\nContent-Length: %d\r\n\r\n"
+    return head % (coding, len(content)) + content
+
+
+BODY = b'{"lock":{}}'
+ZIPPED = gzip.compress(BODY)
+VALID_FORMS = {
+    "gzip": encoded(b"gzip", ZIPPED),
+    "x-gzip": encoded(b"X-GZip", ZIPPED),
+    "gzip in two members": encoded(b"gzip", gzip.compress(BODY[:4]) + gzip.compress(BODY[4:])),
+    "gzip in chunks": b"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\nTransfer-Encoding: chunked\r\n\r\n"
+    + b"%x\r\n%s\r\n0\r\n\r\n" % (len(ZIPPED), ZIPPED),
+    "gzip until the close": b"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\n\r\n" + ZIPPED,
+    "gzip twice": encoded(b"gzip\r\nContent-Encoding: gzip", gzip.compress(ZIPPED)),
+    "deflate": encoded(b"deflate", zlib.compress(BODY)),
+    "raw deflate": encoded(b"deflate", zlib.compress(BODY, wbits=-15)),
+    "two codings": encoded(b"deflate, gzip", gzip.compress(zlib.compress(BODY))),
+    "list of lengths": OK.replace(b"11", b"11, 11"),
+    "repeated length": OK.replace(b"11", b"11\r\nContent-Length: 11"),
+    "folded header": OK.replace(b"OK", b"OK\r\nVia: a,\r\n\tb"),
+    "folded length": OK.replace(b" 11", b"\r\n 11"),
+    "long header": OK.replace(b"OK", b"OK\r\nSet-Cookie: " + b"a" * 30_000),
+    "Latin-1": OK.replace(b"OK", b"\xe4\r\nServer: \xfc"),
+    "HTTP/1.2": OK.replace(b"1.1", b"1.2"),
+    "no reason": OK.replace(b" OK", b""),
+    "bare line feeds": OK.replace(b"\r", b""),
+    "100 Continue": b"HTTP/1.1 100 Continue\r\n\r\n" + OK,
+}
+
+
+@pytest.mark.parametrize("response", VALID_FORMS.values(), ids=VALID_FORMS)
+def test_valid_response_of_a_proxy_is_read(server, response):
+    server.responses.append(response)
+    assert post_all(server, "dlm://a", [bool]) == [(200, BODY, "")]
+    headers = server.seen[0].headers
+    assert (headers["User-Agent"], headers["Accept-Encoding"]) == ("dlm-client-python", "identity")
+
+
+@pytest.mark.parametrize(
+    ("response", "message"),
+    [
+        (encoded(b"gzip", gzip.compress(b" " * 1001)), "larger than"),
+        (encoded(b"gzip", gzip.compress(b" " * 600) * 2), "larger than"),
+        (encoded(b"deflate", zlib.compress(b" " * 1001)), "larger than"),
+        (encoded(b"identity", b" " * 1001), "larger than"),
+        (encoded(b"gzip", gzip.compress(b"{}")[:-1]), "incomplete"),
+        (encoded(b"gzip", b"{}"), "not valid HTTP"),
+        (encoded(b"br", b"{}"), "Content-Encoding 'br'"),
+        (b"", "connection was closed"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_unusable_response_names_its_fault(server, monkeypatch, response, message):
+    monkeypatch.setattr(_exchange, "_MAX_BODY", 1000)
+    server.responses.append(response)
+    post = Http(_config.load("dlm://a")).post(Node("127.0.0.1", server.server_port, "a"), "M", {}, bool, False)
+    with pytest.raises(dlm.UnavailableError, match=message) as caught:
+        run(post)
+    assert not caught.value.not_applied
+
+
+@pytest.mark.parametrize(
+    ("name", "port", "secure", "header"),
+    [
+        ("a", 80, False, "a"),
+        ("a", 443, True, "a"),
+        ("a", 443, False, "a:443"),
+        ("a", 80, True, "a:80"),
+        ("a", 8080, False, "a:8080"),
+        ("::80", 80, False, "[::80]"),
+    ],
+)
+def test_host_header_has_no_default_port(name, port, secure, header):
+    assert Node("127.0.0.1", port, name).host_header(secure) == header
 
 
 def test_hurried_request_reads_the_token_only_after_a_refusal(server, tmp_path):
@@ -277,7 +344,7 @@ def test_large_request_and_response(server, certs, monkeypatch, poll, secure):
     size = 8 << 20  # more than a socket's buffer
     monkeypatch.chdir(certs)
     if not poll:  # as on Windows
-        monkeypatch.delattr(select, "poll")
+        monkeypatch.delattr(_unpatched.select, "poll")
     server.context = server_context(certs, "old") if secure else None
     server.responses.append(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (size, b"y" * size))
     assert run(main()).content.count(b"y") == size

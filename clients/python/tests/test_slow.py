@@ -2,12 +2,12 @@
 
 import itertools
 import random
-import time
 
 import pytest
 from fakes import World, failure, virtual
 
 import dlm_client as dlm
+from dlm_client import _unpatched
 from dlm_client._loop import Task, get_running_loop, loop_time, sleep, wait
 
 
@@ -261,7 +261,7 @@ async def test_no_pause_outlasts_a_ticket_a_wait_or_the_use_of_a_release(w, thro
 
 @virtual
 async def test_proxys_503_with_a_date_pauses_only_when_no_other_node_is_left(w, monkeypatch):
-    monkeypatch.setattr(time, "time", lambda: 0)
+    monkeypatch.setattr(_unpatched.time, "time", lambda: 0)
     w.faults = {(node, "Get"): [(503, b"", "Thu, 01 Jan 1970 00:00:04 GMT")] for node in "abc"}
     await w.session.get("k")
     assert times(w, "Get") == ["a@0", "b@0", "c@0", "a@4"]

@@ -1,8 +1,8 @@
 """Resolves hosts and sends single HTTP requests. It never retries, redirects or uses a proxy."""
 
+import _socket
 import ipaddress
 import json
-import socket
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
@@ -12,14 +12,16 @@ from typing import NamedTuple, Protocol, cast
 from ._config import Config, Endpoint
 from ._connection import Connection
 from ._errors import UnavailableError, UnsupportedError
+from ._exchange import exchange
 from ._loop import Future, get_running_loop, loop_time
 from ._poller import SocketLoop
 from ._protocol import Body, Response
-from ._response import read_response
-from ._threads import original, start_thread
+from ._threads import start_thread
 
 _MAX_IDLE = 192  # above the session's number of concurrent requests, or a crowd of waiters would keep reconnecting
 _MAX_IDLE_TIME = 30.0  # less than a NAT gateway or a proxy is likely to allow
+# Without Accept-Encoding, a proxy may choose any compression.
+_HEADERS = {"User-Agent": "dlm-client-python", "Accept-Encoding": "identity", "Content-Type": "application/json"}
 
 
 class Node(NamedTuple):
@@ -31,6 +33,10 @@ class Node(NamedTuple):
 
     def __str__(self) -> str:
         return f"[{self.address}]:{self.port}" if ":" in self.address else f"{self.address}:{self.port}"
+
+    def host_header(self, secure: bool) -> str:
+        """Leave out the default port, because some proxies compare the header with their routes as text."""
+        return str(self._replace(address=self.name)).removesuffix(":443" if secure else ":80")
 
 
 class Transport(Protocol):
@@ -96,18 +102,15 @@ class Http:
         token: str,
         context: ssl.SSLContext | None,
     ) -> Response:
-        content = json.dumps(body)  # ASCII
-        authorization = f"Authorization: Bearer {token}\r\n" if token else ""
-        request = (
-            f"POST {self._config.path}/dlm.v1.{method} HTTP/1.1\r\nHost: {Node(node.name, node.port, '')}\r\n"
-            f"{authorization}Content-Type: application/json\r\nContent-Length: {len(content)}\r\n\r\n{content}"
-        )
+        path = f"{self._config.path}/dlm.v1.{method}"
+        headers = {"Host": node.host_header(secure=bool(context)), **_HEADERS}
+        if token:
+            headers["Authorization"] = f"Bearer {token}"
         connection, reusable = None, False
         try:
             connection = self._take(node, context) or await self._connect(node, context)
             on_sent()
-            connection.write(request.encode())
-            response, reusable = await read_response(connection)
+            response, reusable = await exchange(connection, path, headers, json.dumps(body).encode())
             return response
         except (OSError, ValueError) as error:
             self._credentials = None
@@ -169,7 +172,7 @@ def _look_up(endpoint: Endpoint) -> list[Node]:
     nodes, failure = list[Node](), OSError("no DNS records")
     for host, port in hosts:
         try:
-            addresses = original("socket", "getaddrinfo")(host, port, type=socket.SOCK_STREAM)
+            addresses = _socket.getaddrinfo(host, port, 0, _socket.SOCK_STREAM)  # tools replace that of `socket`
             nodes += [Node(str(address[4][0]), port, name.rstrip(".")) for address in addresses]
         except OSError as error:
             failure = error

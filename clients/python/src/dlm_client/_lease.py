@@ -2,14 +2,17 @@
 
 import math
 import os
-import secrets
+import random
 import sys
-import time
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 
 from ._errors import LossReason, LostError
 from ._protocol import Claim, Term
+from ._unpatched import time
+
+# Acquisitions with one request id would share a grant. Tests often seed `random` or mock `secrets` and `os.urandom`.
+_random = random.SystemRandom()
 
 _EXPLANATIONS: dict[LossReason, str] = {
     "expired": "it was not renewed in time",
@@ -47,7 +50,7 @@ class Lease:
         self.claim = claim
         self.block = block  # the thread or task whose `with` block holds the lock, if any
         self.created = clock()
-        self.request_id = secrets.token_hex(16)
+        self.request_id = f"{_random.getrandbits(128):032x}"
         self.owner, self.token = "", 0
         self.stored = False  # the store may have a ticket or a grant
         self.in_flight = False  # a node may still be working on a request for it

@@ -1,24 +1,17 @@
 """The loop that waits for sockets."""
 
 import _socket
-import select
-import sys
 from collections.abc import Callable
 from contextlib import suppress
 
 from ._loop import Loop
-from ._threads import original, warn
+from ._threads import socket_pair, warn
+from ._unpatched import select, thread
 
 READ, WRITE = getattr(select, "POLLIN", 1), getattr(select, "POLLOUT", 4)
 
 _MAX_SLEEP = 0.25  # the timeout of a poll does not count the time that the machine is suspended
 _POLL_INTERVAL = 100  # the callbacks, about a millisecond of them, for which a busy loop does not poll
-
-
-if sys.platform == "win32":
-    from socket import socketpair as _socket_pair
-else:
-    from _socket import socketpair as _socket_pair
 
 
 class _Select:
@@ -42,17 +35,17 @@ class _Select:
 class SocketLoop(Loop):
     """Uses poll, because a forked child would share an epoll or kqueue instance with its parent.
 
-    Its sockets are those of the module _socket, which gevent does not replace.
+    Its sockets are those of the module _socket, which gevent, eventlet and mocks of HTTP do not replace.
     """
 
     def __init__(self, clock: Callable[[], float]) -> None:
         super().__init__(clock)
-        self.busy = original("_thread", "RLock")()  # held by the loop's thread, except while it sleeps
+        self.busy = thread.RLock()  # held by the loop's thread, except while it sleeps
         self.busy.acquire()
-        self._poll = original("select", "poll")() if hasattr(select, "poll") else _Select()
+        self._poll = select.poll() if hasattr(select, "poll") else _Select()
         self._watched: dict[int, tuple[_socket.socket, Callable[[], object]]] = {}
         self._unpolled = 0  # the callbacks since the last poll
-        self._woken, self._waker = _socket_pair()
+        self._woken, self._waker = socket_pair()
         self._woken.setblocking(False)
         self._waker.setblocking(False)
         self.watch(self._woken, READ, lambda: self._woken.recv(4096))
@@ -92,7 +85,7 @@ class SocketLoop(Loop):
             events = self._poll.poll(timeout * 1000)
         finally:
             if not self.busy.acquire(timeout=1):  # a fork was interrupted
-                self.busy = original("_thread", "RLock")()
+                self.busy = thread.RLock()
                 self.busy.acquire()
         for descriptor, _ in events:
             self.ready.append(self._watched[descriptor][1])

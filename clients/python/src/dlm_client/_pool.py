@@ -2,7 +2,6 @@
 
 import math
 import secrets
-import time
 from collections.abc import Sequence
 from dataclasses import replace
 
@@ -13,6 +12,7 @@ from ._errors import DlmError, HeldError, InvalidError, PermissionDeniedError, R
 from ._lease import Lease
 from ._loop import Event, Task, loop_time, wait
 from ._protocol import Claim, KeyInfo
+from ._unpatched import time
 
 _TURN_TTL = 10.0  # how long a caller that dies at the front of a queue stays there
 _BATCH_GROWTH = 4  # the size of a search's first batch of reads, and the factor by which each further one is larger

@@ -3,7 +3,6 @@
 import json
 import math
 import re
-import time
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -11,6 +10,7 @@ from email.utils import mktime_tz, parsedate_tz
 from typing import NamedTuple, TypeVar
 
 from . import _errors as errors
+from ._unpatched import time
 
 T = TypeVar("T")
 Body = Mapping[str, object]

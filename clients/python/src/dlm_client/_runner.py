@@ -20,7 +20,8 @@ from ._errors import DlmError
 from ._http import Transport
 from ._poller import SocketLoop
 from ._session import Session
-from ._threads import Wakeup, original, start_thread
+from ._threads import new_wakeup, start_thread
+from ._unpatched import thread
 
 T = TypeVar("T")
 
@@ -62,7 +63,7 @@ class Job(Generic[T]):
                 return otherwise()
             raise DlmError("a finalizer that runs on the client's thread can only release locks and close clients")
         if not self.result:
-            wakeup = Wakeup()
+            wakeup = new_wakeup()
             self.on_done = wakeup.send
         while not self.result:
             if self._pid != os.getpid():  # a greenlet, or the caller of a signal handler, goes on in a child
@@ -77,7 +78,7 @@ class _Worker:
     def __init__(self) -> None:
         self.jobs: deque[Job[Any]] = deque()  # those that have not started
         self.started: set[Job[Any]] = set()
-        self.running = original("_thread", "allocate_lock")()  # only background threads take it, and none waits
+        self.running = thread.allocate_lock()  # only background threads take it, and none waits
         self.loop: SocketLoop | None = None
 
     def start_jobs(self, session: Session) -> None:

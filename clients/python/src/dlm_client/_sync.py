@@ -2,7 +2,6 @@
 
 import math
 import threading
-import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
 from functools import partial
@@ -21,12 +20,12 @@ from ._base import (
 )
 from ._decorator import hold_during
 from ._errors import LostError
-from ._lease import Lease, first_loss
+from ._lease import Lease, first_loss, now
 from ._outcome import Outcome, record
 from ._protocol import Claim, KeyInfo, Leader, leader
 from ._runner import Runner
 from ._session import Session
-from ._threads import MAX_BLOCK, Wakeup
+from ._threads import MAX_BLOCK, Wakeup, new_wakeup
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -45,11 +44,11 @@ class _LossEvent(threading.Event):
         return first_loss(self._leases) is not None
 
     def wait(self, timeout: float | None = None) -> bool:
-        end = time.monotonic() + (math.inf if timeout is None else timeout)
-        wakeup = Wakeup()
+        end = now() + (math.inf if timeout is None else timeout)
+        wakeup = new_wakeup()
         try:
             self._waiters.add(wakeup)
-            while not self.is_set() and (left := end - time.monotonic()) > 0:
+            while not self.is_set() and (left := end - now()) > 0:
                 remaining = min(lease.remaining() for lease in self._leases)
                 wakeup.wait(min(left, remaining or MAX_BLOCK, MAX_BLOCK))
         finally:
