@@ -7,15 +7,16 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/internal/daemon/daemontest"
 	"github.com/go-dlm/dlm/tests/clients/agent"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
 // wantOutcome requires an error, for which the client names the outcome as Go does.
-func (c *call) wantOutcome(kind agent.ErrorKind, outcome string) {
+func (c *call) wantOutcome(kind agent.ErrorKind, outcome dlm.Outcome) {
 	c.s.Helper()
-	if reply := c.want(kind); reply.Outcome != outcome {
+	if reply := c.want(kind); reply.Outcome != outcome.String() {
 		c.s.Errorf("%v: the outcome of %q is %q, want %q", c, reply.Message, reply.Outcome, outcome)
 	}
 }
@@ -33,11 +34,11 @@ func outcomes(s *scene) {
 		return lock
 	}
 
-	c.acquire(agent.Request{Key: busy, Try: true}).wantOutcome(agent.Held, "not run")
-	failOnBusyKey(c.hold(agent.Request{Key: s.key("nested")})).wantOutcome(agent.Held, "ran")
-	holdAndLose("lost").release().wantOutcome(agent.Lost, "ran unprotected")
+	c.acquire(agent.Request{Key: busy, Try: true}).wantOutcome(agent.Held, dlm.OutcomeNotRun)
+	failOnBusyKey(c.hold(agent.Request{Key: s.key("nested")})).wantOutcome(agent.Held, dlm.OutcomeRan)
+	holdAndLose("lost").release().wantOutcome(agent.Lost, dlm.OutcomeRanUnprotected)
 	// Python raises the block's exception, and TypeScript a LostError with it as the cause.
-	if reply := failOnBusyKey(holdAndLose("lost and failed")).reply(); reply.Outcome != "ran unprotected" {
+	if reply := failOnBusyKey(holdAndLose("lost and failed")).reply(); reply.Outcome != dlm.OutcomeRanUnprotected.String() {
 		s.Errorf("a block that failed after a loss gives %+v", reply)
 	}
 
