@@ -74,9 +74,9 @@ func containerOf(t *testing.T, text string) *container {
 	options, args, _ := strings.Cut(directive(t, text, `[# ]*docker run `), " dlm serve ")
 	c := &container{addr: freeAddr(t), volumes: make(map[string]string)}
 	image := packaged(t, "Dockerfile")
-	env := directive(t, image, "ENV ")
+	env := []string{directive(t, image, "ENV ")}
 	for _, match := range regexp.MustCompile(`-e (\S+)`).FindAllStringSubmatch(options, -1) {
-		env += " " + match[1]
+		env = append(env, match[1])
 	}
 	places := []string{":7420", c.addr}
 	for _, match := range regexp.MustCompile(`-v (\S+):(\S+)`).FindAllStringSubmatch(options, -1) {
@@ -85,7 +85,7 @@ func containerOf(t *testing.T, text string) *container {
 		c.volumes[name] = t.TempDir()
 		places = append(places, path, c.volumes[name])
 	}
-	c.env = strings.Fields(strings.NewReplacer(places...).Replace(env))
+	c.env = strings.Fields(strings.NewReplacer(places...).Replace(strings.Join(env, " ")))
 	c.args = strings.Fields("serve " + args + " " + servers.DLMSlowCommits)
 	return c
 }
