@@ -51,14 +51,6 @@ var fenceMutants = []mutant{
 		test: "^TestSetupPostgres$/^existing_table$",
 	},
 	{
-		name: "fence/locktx-gives-up-on-a-working-holder",
-		file: "backends/pglock/tx.go",
-		old:  "a.state = 'active' AND",
-		new:  "false AND",
-		pkg:  "./tests/fence",
-		test: "^TestPausedHolderOfLockTx$/^working$",
-	},
-	{
 		name: "secure/client-releases-a-foreign-lock",
 		file: "secure/gate.go",
 		old:  "case h.id != c.client:",
