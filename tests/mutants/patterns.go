@@ -38,8 +38,8 @@ var patternMutants = []mutant{
 	{
 		name: "election/lead-hides-loss",
 		file: "election_lead.go",
-		old:  "result, served.loss, r.err",
-		new:  "result, r.err",
+		old:  "errors.Join(served.loss, r.err)",
+		new:  "r.err",
 		pkg:  ".",
 		test: "^TestLeadReportsAForcedRelease$",
 	},
