@@ -164,7 +164,7 @@ func TestHandlerAbortsPausedClient(t *testing.T) {
 				}
 			}), nil))
 			defer server.Close()
-			paused, err := net.Dial("tcp", server.Listener.Addr().String())
+			paused, err := new(net.Dialer).DialContext(t.Context(), "tcp", server.Listener.Addr().String())
 			if err != nil {
 				t.Fatal(err)
 			}

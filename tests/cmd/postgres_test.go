@@ -21,6 +21,7 @@ func TestPostgres(t *testing.T) {
 	})
 	pg.MustDo("postgres", "CREATE ROLE worker LOGIN PASSWORD 'pw'")
 	t.Run("schema", func(t *testing.T) { testPostgresSchema(t, pg) })
+	t.Run("wrong password", func(t *testing.T) { testPostgresWrongPassword(t, pg) })
 	t.Run("URL forms", func(t *testing.T) { testPostgresURLForms(t, pg, dir) })
 	t.Run("journal", func(t *testing.T) { testPostgresJournal(t, pg) })
 	t.Run("holder killed", func(t *testing.T) { testPostgresHolderKilled(t, pg) })
@@ -47,6 +48,25 @@ func testPostgresSchema(t *testing.T, pg *servers.Postgres) {
 	admin("shema=a").fails(t, 64, "shema", "ls")
 	if out := admin("schema=b&create_schema=true").run(t, 0, "doctor"); !strings.Contains(out, "including doctor, creates") {
 		t.Errorf("doctor says %s", out)
+	}
+}
+
+// The URL has no sslmode, so the client tries TLS first.
+func testPostgresWrongPassword(t *testing.T, pg *servers.Postgres) {
+	const cause = "password authentication failed"
+	s := journalIn("postgres://worker:bad@" + pg.Addr() + "/postgres")
+	for _, said := range []string{
+		s.fails(t, 69, cause, "run", "k", "true"),
+		s.fails(t, 69, cause, "ls"),
+		s.fails(t, 69, cause, "history"),
+		s.fails(t, 69, cause, "schema", "apply"),
+		s.fails(t, 69, cause, "schema", "apply", "--only", "fencing"),
+		s.run(t, 78, "doctor"),
+	} {
+		t.Log(said)
+		if !strings.Contains(said, cause) || strings.Contains(said, "tls error") {
+			t.Errorf("dlm says %s", said)
+		}
 	}
 }
 
