@@ -111,8 +111,8 @@ func (j *job) forwardInSharedGroup(sig syscall.Signal) {
 		_ = unix.Kill(0, unix.SIGCONT)
 		return
 	}
-	if j.exited {
-		j.proc.Signal(sig)
+	if j.exited && j.sawCtrlC && sig == syscall.SIGINT { // the command's exit has used up the witness's report
+		j.proc.SignalOutsideGroup(sig)
 		return
 	}
 	at, seen := j.witness.Saw(sig)

@@ -48,6 +48,12 @@ func (e *Enforcer) Exited(now Instant, notice time.Duration) {
 	e.leftovers.Kill = e.leftovers.Term.Add(notice)
 }
 
+// Replaced undoes Exited: other processes have taken the command's place.
+func (e *Enforcer) Replaced() {
+	e.exited = false
+	e.leftovers = unlimited
+}
+
 // Interrupted records that dlm has received a signal to exit. A running command
 // handles that signal itself. Processes that outlived it get SIGTERM at once.
 func (e *Enforcer) Interrupted() {

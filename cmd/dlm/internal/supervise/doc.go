@@ -23,6 +23,8 @@
 //   - When the command has ended and processes that it started are left, they
 //     have a second to end by themselves; then they too get SIGTERM, and
 //     SIGKILL after Spec.Leftover. Spec.LeaveRunning spares them.
+//   - After a signal to exit, the processes that were working for the command count
+//     as the command. So a tool can finish although the shell around it has died.
 //
 // The run is over, [Done], when no process is left.
 //

@@ -197,8 +197,8 @@ func (p *Process) Group() int { return p.group }
 func (p *Process) Began() stop.Instant { return p.began }
 
 // Signal sends a signal to the command's process group, and does nothing once
-// the command has ended. In the caller's group, only the command and its
-// descendants get it.
+// the command and its heirs have ended. In the caller's group, only the command and
+// its descendants get it.
 func (p *Process) Signal(sig syscall.Signal) { p.send(frame{op: opSignal, a: int64(sig)}) }
 
 // SignalOutsideGroup is Signal for a signal that the caller's whole group has

@@ -3,6 +3,7 @@
 package supervise
 
 import (
+	"cmp"
 	"errors"
 	"os"
 	"os/signal"
@@ -92,6 +93,7 @@ type shim struct {
 	args []string
 
 	tree    tree
+	heirs   heirs
 	alarm   *alarm
 	changes int // becomes readable when a child has changed its state
 
@@ -100,10 +102,13 @@ type shim struct {
 	leftover time.Duration // see Spec.Leftover
 	leave    bool          // see Spec.LeaveRunning
 
+	diedOf syscall.Signal // the signal that killed the command, if any
+
 	joined    int  // the caller's process group if the command starts in it, or 0
 	pid       int  // the command, 0 before the start
 	group     int  // its process group, 0 once the command has been reaped
 	exited    bool // the command has been reaped
+	ended     bool // neither the command nor an heir runs
 	childless bool // this process has no children
 	killing   bool // SIGKILL is being sent
 	tick      time.Duration
@@ -167,7 +172,7 @@ func childSignals() (int, error) {
 // wait sleeps until there may be something to do.
 func (s *shim) wait() {
 	timeout := s.alarm.timeout()
-	if s.killing || s.exited && !quiet {
+	if s.killing || s.exited && (!quiet || !s.ended) {
 		// Not every death is reported to us: there may be a process between,
 		// or one that forked in the moment that we looked.
 		timeout = max(s.tick, killTick)
@@ -203,6 +208,7 @@ func (s *shim) step() bool {
 	now := s.now()
 	s.receive()
 	s.reap()
+	s.awaitHeirs()
 	s.enforce(now)
 	switch {
 	case s.pid == 0:
@@ -250,17 +256,60 @@ func (s *shim) apply(f frame) {
 	case opLeave:
 		s.leave = true
 	case opSignal:
-		sig := syscall.Signal(f.a)
-		if s.group > 0 {
-			_ = unix.Kill(-s.group, sig) // a command that joined a group may have left it
-			if s.joined != 0 && f.b == 0 {
-				s.tree.signalInGroup(s.joined, sig)
-			}
-		}
-		if endsRun(sig) {
-			s.enforcer.Interrupted()
-		}
+		s.forward(syscall.Signal(f.a), f.b != 0)
 	}
+}
+
+// forward passes on a signal from the caller. shared says that the caller's group has received it.
+func (s *shim) forward(sig syscall.Signal, shared bool) {
+	// A signal to all processes of a job can end the command before the caller's copy arrives.
+	if s.pid != 0 && endsRun(sig) && (!s.ended || s.diedOf == sig && s.enforcer.Undisturbed(s.now())) {
+		s.heirs.name(s.group, s.firstGroup(), sig)
+		s.awaitHeirs()
+	}
+	switch {
+	case s.group > 0:
+		_ = unix.Kill(-s.group, sig) // a command that joined a group may have left it
+		if s.joined != 0 && !shared {
+			s.tree.signalInGroup(s.joined, sig)
+		}
+	case s.exited && !s.ended && shared:
+		s.heirs.forward(&s.tree, sig, s.joined)
+	case s.exited && !s.ended:
+		s.heirs.forward(&s.tree, sig, 0)
+	}
+	if endsRun(sig) {
+		s.enforcer.Interrupted()
+	}
+}
+
+// firstGroup is the process group in which the command was started.
+func (s *shim) firstGroup() int { return cmp.Or(s.joined, s.pid) }
+
+// awaitHeirs tells the enforcer whether the command, or an heir in its place, still runs.
+func (s *shim) awaitHeirs() {
+	ended := s.exited && !s.heirs.remain(&s.tree)
+	switch {
+	case ended && !s.ended:
+		s.enforcer.Exited(s.now(), s.leftover)
+	case !ended && s.ended:
+		s.enforcer.Replaced()
+	}
+	s.ended = ended
+}
+
+// diedAtTerminal reports whether the command may have died of Ctrl-C or Ctrl-\, which
+// its whole group has then received.
+func (s *shim) diedAtTerminal() bool {
+	if s.diedOf != syscall.SIGINT && s.diedOf != syscall.SIGQUIT {
+		return false
+	}
+	tty := OpenTerminal()
+	if tty == nil {
+		return false
+	}
+	defer tty.Close()
+	return tty.Foreground() == s.firstGroup()
 }
 
 // endsRun reports whether sig asks a process to exit.
@@ -323,6 +372,8 @@ func (s *shim) reap() {
 		case pid == 0:
 			s.childless = false
 			return
+		case s.exited && !s.ended && status.Stopped(): // Ctrl-Z also suspends the heirs
+			s.report(frame{op: opStopped, a: int64(status.StopSignal())})
 		case pid != s.pid || s.exited:
 			continue
 		case status.Stopped():
@@ -331,7 +382,12 @@ func (s *shim) reap() {
 			s.tree.reaped(s.group)
 			s.group, s.exited = 0, true
 			s.report(frame{op: opExited, a: int64(status)})
-			s.enforcer.Exited(s.now(), s.leftover)
+			if status.Signaled() {
+				s.diedOf = status.Signal()
+			}
+			if s.diedAtTerminal() {
+				s.heirs.name(0, s.firstGroup(), s.diedOf)
+			}
 			if s.leave && status.Exited() && s.enforcer.Undisturbed(s.now()) {
 				s.over = true
 				s.report(frame{op: opDone})
@@ -348,7 +404,7 @@ func (s *shim) enforce(now stop.Instant) {
 	}
 	action := s.enforcer.Advance(now)
 	if action.Term {
-		if s.exited {
+		if s.ended {
 			s.report(frame{op: opLeftovers})
 		} else {
 			s.report(frame{op: opTerminating})

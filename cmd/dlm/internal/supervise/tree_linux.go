@@ -1,7 +1,6 @@
 package supervise
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"os"
@@ -11,6 +10,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/go-dlm/dlm/cmd/dlm/internal/proc"
 )
 
 // selfExe is this program, also after its file was replaced or removed.
@@ -45,25 +46,10 @@ func foreground(fd int) (int, error) {
 	return int(group), err
 }
 
-// errNoProcess says that no such process was found.
-var errNoProcess = errors.New("no such process")
-
 // parentOf returns the parent of a process.
 func parentOf(pid int) (int, error) {
-	stat, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
-	if err != nil {
-		return 0, err
-	}
-	// pid (name) state parent ...: the name may hold anything.
-	i := bytes.LastIndexByte(stat, ')')
-	if i < 0 {
-		return 0, errNoProcess
-	}
-	fields := bytes.Fields(stat[i+1:])
-	if len(fields) < 2 {
-		return 0, errNoProcess
-	}
-	return strconv.Atoi(string(fields[1]))
+	stat, err := proc.Read(pid)
+	return stat.Parent, err
 }
 
 // member is a process of the tree.
