@@ -82,7 +82,6 @@ func registerCommand(build func(*app) *cobra.Command) { commands = append(comman
 const rootHelp = `Usage: dlm COMMAND [flags]          Example: dlm run backup -- ./backup.sh
 {{range .Commands}}{{if .IsAvailableCommand}}
   {{rpad .Name 11}} {{.Short}}{{end}}{{end}}
-
 {{.PersistentFlags.FlagUsages}}More: dlm COMMAND --help, dlm help urls, dlm help exit-codes
 `
 

@@ -26,6 +26,8 @@ type lockOptions struct {
 	wait         time.Duration // 0 means no limit
 	acq          dlm.AcquireOptions
 	items        []string // if not nil, the key names a pool, and the lock is on one of these
+	itemLists    []string // the values of --any
+	count        int
 	exclusive    bool
 	quiet        bool
 	verbatim     bool
@@ -48,6 +50,8 @@ func (o *lockOptions) define(f *pflag.FlagSet) {
 	f.BoolVarP(&o.exclusive, "exclusive", "x", false, "take an exclusive lock (the default)")
 	f.IntVar(&o.acq.Limit, "slots", 1, "allow this many holders at once")
 	f.BoolVar(&o.acq.Resize, "resize", false, "change the key's capacity to --slots, or wait\nuntil that is possible")
+	f.StringArrayVar(&o.itemLists, "any", nil, "lock any one of these comma-separated `items` of\nthe pool KEY; commands get it as DLM_ITEM")
+	f.IntVar(&o.count, "count", 1, "with --any, lock this many items together")
 	f.StringVar(&o.acq.Label, "label", "", "name to show in dlm ls")
 	f.BoolVar(&o.verbatim, "verbatim", false, "accept a KEY or item that looks like a mistake")
 	durationVar(f, &o.ttl, "ttl", "", 30*time.Second, "expiry if the lock is not renewed")
@@ -55,6 +59,9 @@ func (o *lockOptions) define(f *pflag.FlagSet) {
 
 // resolve applies the environment and validates the flags.
 func (o *lockOptions) resolve(a *app) error {
+	if err := o.resolvePool(); err != nil {
+		return err
+	}
 	if o.flags.Changed("wait") && o.wait == 0 {
 		o.acq.NoWait = true // as in flock -w 0
 	}
@@ -81,6 +88,26 @@ func (o *lockOptions) resolve(a *app) error {
 		return usageError("--conflict-exit-code is %d, must be between 0 and 255", o.conflictCode)
 	}
 	return o.resolveLabel()
+}
+
+// resolvePool validates --any and --count.
+func (o *lockOptions) resolvePool() (err error) {
+	oneHolder := exclusion{"any", []string{"shared", "slots", "resize"}, "each item has one holder"}
+	if err := oneHolder.check(o.flags); err != nil {
+		return err
+	}
+	if o.items, err = parseItems(o.itemLists, o.verbatim); err != nil {
+		return err
+	}
+	switch {
+	case o.flags.Changed("count") && o.items == nil:
+		return usageError("--count needs --any")
+	case o.count < 1 || o.count > dlm.MaxMultiKeys:
+		return usageError("--count is %d, must be between 1 and %d", o.count, dlm.MaxMultiKeys)
+	case o.items != nil && o.count > len(o.items):
+		return usageError("--count is %d, but --any lists only %d", o.count, len(o.items))
+	}
+	return nil
 }
 
 // positiveDuration checks a duration flag, or reads its variable if the flag is

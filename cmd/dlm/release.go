@@ -1,13 +1,18 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"strconv"
 
 	"github.com/spf13/cobra"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/connect"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/handle"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/keeper"
 )
 
 func (a *app) releaseCommand() *cobra.Command {
@@ -17,7 +22,7 @@ func (a *app) releaseCommand() *cobra.Command {
 		Use:   "release {HANDLE | --force KEY [--token N]}",
 		Short: "Release a lock by its handle, or by force",
 		Long: `Release a lock taken with dlm acquire. The exit code is 79 if it was no longer
-held.
+held. Commands that dlm check runs under the lock are stopped first.
 
 With --force, remove all locks on KEY, whoever holds them. A live holder keeps
 working until its next renewal, while another process may already hold the key,
@@ -52,16 +57,54 @@ nothing to remove.`,
 }
 
 func (a *app) releaseHandle(ctx context.Context, text string, asJSON bool) error {
-	h, err := dlm.ParseHandle(text)
+	h, err := parseHandle(text)
 	if err != nil {
-		return usageError("the argument is not a complete handle from dlm acquire; to take a key away from its holder, add --force")
+		return usageError("%w; to take a key away from its holder, add --force", err)
 	}
-	err = a.withHandle(ctx, h, func(ctx context.Context, m *dlm.Manager) error { return m.ReleaseHandle(ctx, h) })
-	if err != nil || !asJSON {
+	if err := a.releaseLocks(ctx, h); err != nil || !asJSON {
 		return err
 	}
-	holder := holderJSON{Owner: h.Value, Token: strconv.FormatInt(h.Token, 10), Mode: h.Mode.String(), TTL: h.TTL.Milliseconds()}
-	return output(writeJSON(a.Out, removedJSON{h.Key, []holderJSON{holder}}))
+	for _, lock := range h.Locks {
+		holder := holderJSON{Owner: lock.Value, Token: strconv.FormatInt(lock.Token, 10), Mode: lock.Mode.String(), TTL: lock.TTL.Milliseconds()}
+		if err := writeJSON(a.Out, removedJSON{lock.Key, []holderJSON{holder}}); err != nil {
+			return output(err)
+		}
+	}
+	return nil
+}
+
+// releaseLocks has the keeper release the locks. If none responds, it releases them in the store.
+func (a *app) releaseLocks(ctx context.Context, h handle.Handle) error {
+	if h.Socket == "" {
+		return a.withEachLock(ctx, h, func(ctx context.Context, m *dlm.Manager, lock dlm.Handle) error {
+			return cmp.Or(connect.CheckHandles(m), m.ReleaseHandle(ctx, lock))
+		})
+	}
+	err := a.askKeeper(ctx, h, (*keeper.Client).Release)
+	if !errors.Is(err, keeper.ErrUnreachable) && !errors.Is(err, keeper.ErrEnded) && !errors.Is(err, keeper.ErrSilent) {
+		return keeperFailure(h, err)
+	}
+	// When a keeper loses one item, it gives up the others. So check all before releasing any.
+	return a.withEachLock(ctx, h, checkLock, func(ctx context.Context, m *dlm.Manager, lock dlm.Handle) error {
+		if err := releaseWithoutKeeper(ctx, m, lock); err != nil && !errors.Is(err, dlm.ErrLost) {
+			return err
+		}
+		keeper.Remove(h.Socket)
+		return nil
+	})
+}
+
+// releaseWithoutKeeper releases a renewed lock without the process that has acquired it.
+func releaseWithoutKeeper(ctx context.Context, m *dlm.Manager, lock dlm.Handle) error {
+	if !m.Properties().SessionLeases {
+		return m.ReleaseHandle(ctx, lock)
+	}
+	// The lock belongs to the keeper's session. The token alone could match a lock of another store.
+	if err := checkLock(ctx, m, lock); err != nil {
+		return err
+	}
+	_, err := m.ForceRelease(ctx, lock.Key, lock.Token)
+	return err
 }
 
 func (a *app) forceRelease(ctx context.Context, m *dlm.Manager, key string, token int64, asJSON bool) error {

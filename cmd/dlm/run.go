@@ -62,9 +62,7 @@ func (a *app) runCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			lock := opts.lock(key)
-			lock.Count = opts.count
-			err = runner.Run(cmd.Context(), env, lock, opts.command(a, argv))
+			err = runner.Run(cmd.Context(), env, opts.lock(key), opts.command(a, argv))
 			return opts.exit(err)
 		},
 	}

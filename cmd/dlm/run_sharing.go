@@ -13,16 +13,12 @@ import (
 type sharingOptions struct {
 	takeover    time.Duration
 	retryFailed bool
-	itemLists   []string // the values of --any
-	count       int
 	shardOptions
 }
 
 func (o *sharingOptions) define(f *pflag.FlagSet) {
 	durationVar(f, &o.takeover, "takeover", "", 0, "run on one host; the others stand by this long,\nand take over if it dies")
 	f.BoolVar(&o.retryFailed, "retry-failed", false, "with --takeover, also take over after a failure")
-	f.StringArrayVar(&o.itemLists, "any", nil, "lock any one of these comma-separated `items` of\nthe pool KEY, and set DLM_ITEM")
-	f.IntVar(&o.count, "count", 1, "with --any, lock this many items together")
 	o.defineShards(f)
 }
 
@@ -33,11 +29,17 @@ type exclusion struct {
 	why    string
 }
 
+func (e exclusion) check(f *pflag.FlagSet) error {
+	if i := slices.IndexFunc(e.others, f.Changed); i >= 0 && f.Changed(e.flag) {
+		return usageError("--%s cannot be combined with --%s: %s", e.flag, e.others[i], e.why)
+	}
+	return nil
+}
+
 var exclusions = []exclusion{
 	{"takeover", []string{"any", "shared", "slots", "resize"}, "the job has one exclusive lock"},
 	{"takeover", []string{"min-hold"}, "--takeover itself keeps the lock after the job"},
 	{"takeover", []string{"wait", "no-wait"}, "--takeover sets how long to wait"},
-	{"any", []string{"shared", "slots", "resize"}, "each item has one holder"},
 	{"any", []string{"min-hold"}, "another host would run the job with another item"},
 }
 
@@ -45,24 +47,14 @@ var exclusions = []exclusion{
 // checks, whose defaults it changes.
 func (o *runOptions) resolveSharing(a *app) error {
 	for _, e := range slices.Concat(exclusions, shardExclusions("shards"), shardExclusions("shard-file")) {
-		if i := slices.IndexFunc(e.others, o.flags.Changed); i >= 0 && o.flags.Changed(e.flag) {
-			return usageError("--%s cannot be combined with --%s: %s", e.flag, e.others[i], e.why)
+		if err := e.check(o.flags); err != nil {
+			return err
 		}
 	}
 	if err := o.resolveShards(); err != nil {
 		return err
 	}
-	var err error
-	if o.items, err = parseItems(o.itemLists, o.verbatim); err != nil {
-		return err
-	}
 	switch {
-	case o.flags.Changed("count") && o.items == nil:
-		return usageError("--count needs --any")
-	case o.count < 1 || o.count > dlm.MaxMultiKeys:
-		return usageError("--count is %d, must be between 1 and %d", o.count, dlm.MaxMultiKeys)
-	case o.items != nil && o.count > len(o.items):
-		return usageError("--count is %d, but --any lists only %d", o.count, len(o.items))
 	case o.flags.Changed("takeover"):
 		return o.resolveTakeover(a)
 	case o.retryFailed:

@@ -39,6 +39,7 @@ func (o *lockOptions) lock(key string) runner.Lock {
 	return runner.Lock{
 		Key:          key,
 		Items:        o.items,
+		Count:        o.count,
 		TTL:          o.ttl,
 		Wait:         o.wait,
 		Options:      o.acq,

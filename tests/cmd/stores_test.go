@@ -29,6 +29,7 @@ func TestEveryStore(t *testing.T) {
 	urls := rig.StartStores(t)
 	t.Parallel()
 	t.Run("renewals", func(t *testing.T) { outlastRenewals(t, urls) })
+	t.Run("renewed handles", func(t *testing.T) { testRenewedHandles(t, urls) })
 	t.Run("slow", func(t *testing.T) { outlastSlowStores(t, urls) })
 	for name, url := range urls {
 		t.Run(name, func(t *testing.T) {

@@ -18,7 +18,7 @@ type mutant struct {
 	test string // a pattern for go test -run, pytest -k or node --test-name-pattern
 }
 
-var mutants = slices.Concat(coreMutants, clockMutants, shortcutMutants, patternMutants, shardMutants, sharingMutants, standbyMutants, poolMutants, commandMutants, patienceMutants, fenceMutants, historyMutants, journalMutants, daemonMutants, dashboardMutants, pythonMutants, pythonHostMutants, typeScriptMutants, clientOutcomeMutants, clientSharingMutants, resumableMutants, credentialMutants, raftMutants, volumeMutants, recoveryMutants, memberMutants, formationMutants, slowMutants, overloadMutants, slowStoreMutants, storeMutants, redisPlainMutants, failoverMutants, mysqlMutants, batchMutants, etcdMutants, identityMutants, kubernetesMutants, casMutants, restoreMutants, mysqlSessionMutants, offsetMutants, outcomeMutants, defaultFileMutants, inputMutants)
+var mutants = slices.Concat(coreMutants, clockMutants, shortcutMutants, patternMutants, shardMutants, sharingMutants, standbyMutants, poolMutants, commandMutants, keeperMutants, heirMutants, patienceMutants, fenceMutants, historyMutants, journalMutants, daemonMutants, dashboardMutants, pythonMutants, pythonHostMutants, typeScriptMutants, clientOutcomeMutants, clientSharingMutants, resumableMutants, credentialMutants, raftMutants, volumeMutants, recoveryMutants, memberMutants, formationMutants, slowMutants, overloadMutants, slowStoreMutants, storeMutants, redisPlainMutants, failoverMutants, mysqlMutants, batchMutants, etcdMutants, identityMutants, kubernetesMutants, casMutants, restoreMutants, mysqlSessionMutants, offsetMutants, outcomeMutants, defaultFileMutants, inputMutants)
 
 // apply returns the content of the mutated file.
 func (m mutant) apply(root string) (string, error) {

@@ -23,7 +23,7 @@ func CloseManager(m *dlm.Manager, timeout time.Duration) {
 func CheckHandles(m *dlm.Manager) error {
 	if p := m.Properties(); p.SessionLeases {
 		return failure.Errorf(failure.Usage,
-			"%s does not support handles, because its locks end with the process that acquired them; use dlm run", p.Name)
+			"%s does not support handles unless they come from dlm acquire --renew, because its locks end with the process that acquired them", p.Name)
 	}
 	return nil
 }

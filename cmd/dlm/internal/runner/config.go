@@ -31,7 +31,6 @@ type Lock struct {
 	// Key names the lock, the pool or the shard group.
 	Key string
 	// Items makes Key a pool, unless it is nil. The lock is then on Count of the items.
-	// Only [Run] supports pools.
 	Items []string
 	Count int
 	TTL   time.Duration

@@ -16,16 +16,18 @@ import (
 	"github.com/go-dlm/dlm/internal/sharing"
 )
 
-// job is one dlm run.
+// job is one dlm run. dlm acquire uses only its lock, and dlm check only its command.
 type job struct {
 	*request
-	cmd     *Command
-	renewed chan struct{} // has room for one
+	cmd      *Command
+	renewed  <-chan struct{} // receives after a renewal
+	renewals chan<- struct{} // the other end of renewed; has room for one
 
-	name  string         // of the lock that is held, for messages; unlike request.name it names the item
-	items *dlm.MultiLock // of a --count above 1; request.lock is then the first of them
-	tick  *tickRun       // of --takeover
-	vars  []string       // for the command's environment, besides those of every lock
+	name     string         // of the lock that is held, for messages; unlike request.name it names the item
+	items    *dlm.MultiLock // of a --count above 1; request.lock is then the first of them
+	attached *attachment    // of dlm check
+	tick     *tickRun       // of --takeover
+	vars     []string       // for the command's environment, besides those of every lock
 	// shardCtx is set under --shards, and ends when the shard moves or is lost. Such a job is
 	// one of several, so it leaves the terminal and dlm's signals alone.
 	shardCtx context.Context
@@ -53,7 +55,8 @@ type job struct {
 }
 
 func newJob(req *request, cmd *Command) *job {
-	j := &job{request: req, cmd: cmd, renewed: make(chan struct{}, 1)}
+	renewed := make(chan struct{}, 1)
+	j := &job{request: req, cmd: cmd, renewed: renewed, renewals: renewed}
 	req.observer = j
 	req.minHold, req.window = cmd.MinHold, cmd.Takeover
 	switch {
@@ -103,7 +106,7 @@ func (j *job) Observe(e dlm.Event) {
 			j.out.Notice("%s was renewed", j.name)
 		}
 		select {
-		case j.renewed <- struct{}{}:
+		case j.renewals <- struct{}{}:
 		default:
 		}
 	case dlm.EventExtendFailed:

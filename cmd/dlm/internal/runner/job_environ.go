@@ -30,7 +30,9 @@ func (j *job) environ() []string {
 		"DLM_TOKEN=" + strconv.FormatInt(j.lock.Token, 10),
 		"DLM_DEADLINE=" + deadline.Format(time.RFC3339Nano),
 		envHeld + "=" + strings.Join(held, " "),
-		EnvParentStore + "=" + j.env.Store.String(),
+	}
+	if j.attached == nil {
+		vars = append(vars, EnvParentStore+"="+j.env.Store.String())
 	}
 	vars = append(vars, j.vars...)
 	vars = append(vars, j.cmd.Vars...)

@@ -1,27 +1,21 @@
 package runner
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
+	"github.com/go-dlm/dlm/cmd/dlm/internal/keeper"
 )
 
-// holding is what a command runs under: one lock, or the items of --count.
-type holding interface {
-	Deadline() time.Time
-	Done() <-chan struct{}
-	Err() error
-	Extend(ctx context.Context, ttl time.Duration) error
-	Release(ctx context.Context) error
-}
-
-func (j *job) holding() holding {
-	if j.items != nil {
+// holding returns what the command runs under: one lock, the items of --count, or a keeper's lock.
+func (j *job) holding() keeper.Lock {
+	switch {
+	case j.attached != nil:
+		return j.attached
+	case j.items != nil:
 		return j.items
 	}
 	return j.lock
@@ -29,7 +23,10 @@ func (j *job) holding() holding {
 
 // locks returns the parts of the holding.
 func (j *job) locks() []*dlm.Lock {
-	if j.items != nil {
+	switch {
+	case j.attached != nil:
+		return j.attached.locks
+	case j.items != nil:
 		return j.items.Locks()
 	}
 	return []*dlm.Lock{j.lock}
@@ -42,7 +39,7 @@ func (j *job) holdsAny() bool {
 
 // describeLost names the lock whose loss err reports, with its token.
 func (j *job) describeLost(err error) string {
-	if loss, ok := errors.AsType[*dlm.LostError](err); ok && j.items != nil {
+	if loss, ok := errors.AsType[*dlm.LostError](err); ok && len(j.locks()) > 1 {
 		return fmt.Sprintf("the lock on %s (token %d)", display.Quote(loss.Key), loss.Token)
 	}
 	return fmt.Sprintf("%s (token %d)", j.name, j.lock.Token)

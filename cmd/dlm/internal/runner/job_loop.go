@@ -43,6 +43,8 @@ func (j *job) loop(ctx context.Context) {
 		case <-shardEnded:
 			shardEnded = nil
 			j.giveUpShard(context.Cause(j.shardCtx))
+		case reason := <-j.keeperStops():
+			j.stopForKeeper(reason)
 		case <-cancelled:
 			cancelled = nil
 			j.proc.Signal(syscall.SIGTERM)

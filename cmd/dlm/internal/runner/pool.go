@@ -28,10 +28,15 @@ func (j *job) takeItems(ctx context.Context) (*dlm.Lock, error) {
 	if len(items) > 1 {
 		j.items = all
 	}
-	j.vars = []string{"DLM_ITEM=" + strings.Join(items, ","), "DLM_TOKENS=" + strings.Join(tokens, ",")}
+	j.vars = itemVars(items, tokens)
 	j.follow("the lock on "+display.Quote(strings.Join(keys, ",")), keys...)
 	first := slices.Index(all.Keys(), keys[0])
 	return all.Locks()[first], nil
+}
+
+// itemVars tells a command which items it has.
+func itemVars(items, tokens []string) []string {
+	return []string{"DLM_ITEM=" + strings.Join(items, ","), "DLM_TOKENS=" + strings.Join(tokens, ",")}
 }
 
 // inspectPool is inspect for a caller that waits for items.

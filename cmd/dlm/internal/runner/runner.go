@@ -1,5 +1,5 @@
-// Package runner implements dlm run and dlm acquire. The caller validates the configuration
-// and maps the result to an exit code.
+// Package runner implements dlm run, dlm acquire and the commands of dlm check. The caller
+// validates the configuration and maps the result to an exit code.
 //
 // A request opens the store and waits for one lock. A job runs the command under that lock.
 // Pools and takeover are jobs that obtain their lock in another way. A member of a shard
