@@ -139,6 +139,7 @@ lint-clients: client-tools
 .PHONY: lint-workflows
 lint-workflows: tools
 	'$(bin)/actionlint' .github/workflows/*.yml
+	sed -n '/^# .github/,/^```/p' docs/guides/ci.md | sed '$$d' | '$(bin)/actionlint' -
 
 .PHONY: arch
 arch: tools # the import rules, see tools/arch
