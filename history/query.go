@@ -38,6 +38,11 @@ type Query struct {
 	Limit int
 	// After is the [Page.Next] of the previous page.
 	After string
+	// Recorders has the [Options.Name] of each complete recorder of the store, such as the IDs
+	// of a cluster's nodes. It selects no holds. If it is set, other recorders prove nothing
+	// about the gaps and [Page.Complete], because they may record another store.
+	// A daemon ignores it, and names its own nodes.
+	Recorders []string
 }
 
 // Validate returns an error that matches dlm.ErrInvalid if no journal can answer the query.
@@ -63,7 +68,8 @@ type Page struct {
 	// Next continues the query, or is empty on the last page.
 	Next string
 	// Complete reports that, outside the gaps, the journal has every hold of the store.
-	// Otherwise it has only those of the programs that write to it.
+	// Otherwise it has only those of the programs that write to it. A journal does not name
+	// its store: if several may share it, query the store's recorder or set [Query.Recorders].
 	Complete bool
 }
 

@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -200,7 +201,8 @@ func (r *Recorder) Flush(ctx context.Context) error {
 }
 
 // History flushes for at most a second, and queries the journal. The time whose records
-// could not be flushed is a [GapDropped].
+// could not be flushed is a [GapDropped]. Only a complete recorder returns a complete page.
+// [Query.Recorders] defaults to its own name.
 func (r *Recorder) History(ctx context.Context, q Query) (Page, error) {
 	if err := q.Validate(); err != nil {
 		return Page{}, err
@@ -215,12 +217,37 @@ func (r *Recorder) History(ctx context.Context, q Query) (Page, error) {
 	if err != nil {
 		return Page{}, cmp.Or(flushErr, err)
 	}
+	if r.writer.Durable && len(q.Recorders) == 0 {
+		q.Recorders = []string{r.writer.Name}
+	}
+	wasHeld := r.hasOpenHold(q)
 	page, err := reader.History(ctx, q)
+	omitsHold := wasHeld && len(page.Holds) == 0
+	page.Complete = page.Complete && r.opts.Complete && !omitsHold
 	inPeriod := !q.Since.After(unwritten.To) && (q.Until.IsZero() || !q.Until.Before(unwritten.From))
 	if err == nil && flushErr != nil && inPeriod && q.After == "" {
 		page.Gaps = slices.Insert(page.Gaps, 0, unwritten)
 	}
 	return page, err
+}
+
+// hasOpenHold reports whether this recorder has written a hold that is open and matches a
+// query by key and time. The journal can still omit it: when another cluster is given the
+// journal, it takes the open holds for its predecessor's, and ends them.
+func (r *Recorder) hasOpenHold(q Query) bool {
+	if q.Lost || q.Holder != "" || q.Search != "" || q.After != "" {
+		return false
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, h := range r.buf.written {
+		hasPrefix := func(prefix string) bool { return strings.HasPrefix(h.Key, prefix) }
+		ofKey := (q.Key == "" || h.Key == q.Key) && (len(q.Prefixes) == 0 || slices.ContainsFunc(q.Prefixes, hasPrefix))
+		if ofKey && (q.Until.IsZero() || !h.Start.After(q.Until)) {
+			return true
+		}
+	}
+	return false
 }
 
 // openReader returns a connection of its own for queries, so that they do not delay writes.

@@ -139,6 +139,16 @@ func (n *Node) SyncJournal(ctx context.Context) (upTo time.Time, err error) {
 	return upTo, err
 }
 
+// MemberIDs returns the IDs of the cluster's members as this node knows them, without using
+// the network. They are the [history.Query.Recorders] of a journal that the nodes share.
+func (n *Node) MemberIDs() []string {
+	var ids []string
+	for _, m := range n.members() {
+		ids = append(ids, m.ID)
+	}
+	return ids
+}
+
 // ReportHold adds h.ExitStatus and h.Reason to the journals of all nodes, for the hold
 // with h.Key, h.Token and h.Owner. h.Planned says that the lease is meant to run out,
 // so that its expiry is no loss. The call has no effect on the lock.

@@ -45,7 +45,7 @@ func (a *app) withJournal(ctx context.Context, j *journal, fn func(context.Conte
 	} else if err != nil {
 		return usageError("%s: %w", j.source, err)
 	}
-	err := fn(ctx, timedReader{j, a.connectTimeout})
+	err := fn(ctx, a.storeHistory(j, a.store))
 	if err == nil || errors.As(err, new(*exitError)) {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timeouts"
+	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/history"
 	"github.com/go-dlm/dlm/internal/daemon"
@@ -54,7 +55,8 @@ func (a *app) runUI(ctx context.Context, ui daemon.UI) error {
 	defer backend.Close()
 	if recording := a.record(store, a.say); recording != nil {
 		defer recording.Close(timeouts.Journal)
-		ui.History, ui.OnForce = timedReader{recording.journal, a.connectTimeout}, recording.forced
+		ui.History = a.storeHistory(recording.journal, func() (*dlmurl.Store, error) { return store, nil })
+		ui.OnForce = recording.forced
 	}
 	return runServer(ctx, func(ctx context.Context, reload <-chan os.Signal) error {
 		return ui.Run(ctx, store, backend, a.Err, reload)

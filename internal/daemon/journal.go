@@ -169,6 +169,7 @@ func (r raftReader) History(ctx context.Context, q history.Query) (history.Page,
 	syncCtx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	upTo, behind := r.journal.sync(syncCtx, r.node)
+	q.Recorders = append(r.node.MemberIDs(), r.node.ID()) // a node that joins or has left is no member
 	page, err := r.journal.History(ctx, q)
 	gap := history.Gap{Kind: history.GapOffline, From: cmp.Or(upTo, r.started), To: time.Now()}
 	if err == nil && behind != nil && q.After == "" && (q.Until.IsZero() || !q.Until.Before(gap.From)) {

@@ -47,8 +47,8 @@ func (g *gap) count() int64 {
 }
 
 // gaps returns the gaps that touch a period, and whether the journal has a complete writer.
-func (j *Journal) gaps(ctx context.Context, covered period, since, now int64) (gaps []history.Gap, complete bool, err error) {
-	offline, complete, err := j.offline(ctx, since, now)
+func (j *Journal) gaps(ctx context.Context, recorders []string, covered period, since, now int64) (gaps []history.Gap, complete bool, err error) {
+	offline, complete, err := j.offline(ctx, recorders, since, now)
 	if err != nil {
 		return nil, false, err
 	}
@@ -94,11 +94,16 @@ func coalesce(gaps []*gap) (merged []*gap) {
 }
 
 // offline returns the periods between since and now that no run covers, if there are runs.
-func (j *Journal) offline(ctx context.Context, since, now int64) (periods []period, complete bool, err error) {
+// If recorders are named, only their runs count.
+func (j *Journal) offline(ctx context.Context, recorders []string, since, now int64) (periods []period, complete bool, err error) {
 	covered := since
-	err = j.db.Query(ctx, j.sql("SELECT started, ended, live_until FROM {runs} ORDER BY started"), func(scan Scan) error {
+	err = j.db.Query(ctx, j.sql("SELECT writer, started, ended, live_until FROM {runs} ORDER BY started"), func(scan Scan) error {
 		var from, to, liveUntil int64
-		err := scan(&from, &to, &liveUntil)
+		var writer []byte
+		err := scan(&writer, &from, &to, &liveUntil)
+		if len(recorders) > 0 && !slices.Contains(recorders, strings.TrimPrefix(string(writer), durablePrefix)) {
+			return err
+		}
 		if complete = true; liveUntil >= now {
 			to = endOfTime
 		}

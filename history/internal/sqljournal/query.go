@@ -50,7 +50,7 @@ func (j *Journal) History(ctx context.Context, q history.Query) (history.Page, e
 		last := page.Holds[s.limit-1]
 		page.Next, covered.from = history.Cursor(last), max(covered.from, micros(last.Start))
 	}
-	if page.Gaps, page.Complete, err = j.gaps(ctx, covered, cmp.Or(m.since, s.now), s.now); err != nil {
+	if page.Gaps, page.Complete, err = j.gaps(ctx, q.Recorders, covered, cmp.Or(m.since, s.now), s.now); err != nil {
 		return history.Page{}, err
 	}
 	if q.Lost {
