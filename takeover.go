@@ -121,7 +121,7 @@ func (t *Takeover) checkManager(m *Manager) error {
 //
 // If another node has finished the tick, or the key is still held at the end of the window,
 // fn is not called and the error matches [ErrHeld]. A standby reads the key about once a
-// second.
+// second. It also locks that key plus "/standbys", only so that listings show it.
 //
 // The window counts from the call. Until it ends, Do retries while the store is unavailable,
 // and reports each failed request to the manager's [Observer] as [EventStoreError]. The error
@@ -153,8 +153,10 @@ func (t *Takeover) Do(ctx context.Context, tick string, fn func(ctx context.Cont
 	if err := checkKey(key + sharing.TTLCheckSuffix); err != nil {
 		return err
 	}
+	listed := &presence{takeover: t, key: key + sharing.StandbySuffix}
+	defer listed.wait() // after the run, so that a slow release does not delay it
 	// Clear the owner: re-entry would let a run claim its own tick again.
-	lock, err := t.claim(WithOwner(ctx, ""), key)
+	lock, err := t.claim(WithOwner(ctx, ""), key, listed)
 	if err != nil {
 		return notRun(err)
 	}

@@ -23,7 +23,8 @@ var errWindowOver = errors.New("dlm: tick skipped: the window is over")
 // it is granted.
 type standby struct {
 	*Takeover
-	key string
+	key      string
+	presence *presence
 
 	sawHolder bool  // a read has found the key held
 	sawRunner bool  // another node was running the tick
@@ -31,11 +32,11 @@ type standby struct {
 }
 
 // claim returns the tick's lock when this node is to run it.
-func (t *Takeover) claim(ctx context.Context, key string) (*Lock, error) {
+func (t *Takeover) claim(ctx context.Context, key string, listed *presence) (*Lock, error) {
 	cutoff := sharing.Cutoff(sharing.Start(ctx), t.window)
 	waitCtx, cancel := context.WithDeadlineCause(ctx, cutoff, errWindowOver)
 	defer cancel()
-	s := standby{Takeover: t, key: key}
+	s := standby{Takeover: t, key: key, presence: listed}
 	lock, err := s.await(waitCtx)
 	if err == nil && lock.AcquiredAt.After(cutoff) { // the process was paused, and the timer is late
 		return nil, joinRelease(ctx, t.m, lock, fmt.Errorf("%w: %w", context.DeadlineExceeded, errWindowOver))
@@ -78,14 +79,17 @@ func (s *standby) poll(ctx context.Context) (*Lock, time.Duration, error) {
 		return nil, pause, err
 	}
 	if len(info.Holders) == 0 {
+		s.presence.hide() // it may count towards a limit on this client's locks
 		lock, err := s.try(ctx)
 		return lock, pause, s.afterRequest(ctx, err)
 	}
 	holder, state := sharing.TickHolder(info.Holders, s.m.Properties())
 	if state == sharing.Blocked && info.Limit <= 1 { // a semaphore's queue admits no plain lock
+		s.presence.hide() // the queue lists it
 		lock, err := s.queue(ctx)
 		return lock, pause, err
 	}
+	s.presence.show(ctx)
 	if holder.Remaining > 0 {
 		pause = min(pause, holder.Remaining+time.Millisecond)
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/timespec"
 	"github.com/go-dlm/dlm/history"
+	"github.com/go-dlm/dlm/internal/sharing"
 )
 
 func init() { registerCommand((*app).historyCommand) }
@@ -115,7 +116,7 @@ func (o *historyOptions) query(a *app, args []string, now time.Time) (q history.
 		}
 		q.Key = args[0]
 	}
-	q.Prefixes, q.Holder, q.Lost = o.prefixes, strings.TrimSpace(o.holder), o.lost
+	q.Prefixes, q.Holder, q.Lost = o.prefixes, sharing.SearchText(strings.TrimSpace(o.holder)), o.lost
 	q.Since, q.Until, err = o.period(now)
 	return q, err
 }

@@ -71,7 +71,7 @@ func (r *historyReport) writeTable(b *strings.Builder, holds ...history.Hold) {
 		if h.Permits > 1 {
 			mode = fmt.Sprintf("%s(%d)", mode, h.Permits)
 		}
-		t.row(start, duration, describeExit(h), describeOutcome(h), display.Quote(redactKey(h.Key)), display.Quote(h.Owner),
+		t.row(start, duration, describeExit(h), describeOutcome(h), display.Quote(redactKey(h.Key)), cell(sharing.Describe(h.Owner)),
 			mode, strconv.FormatInt(h.Token, 10), waited, describeReason(h))
 	}
 	_ = t.flush() // a Builder does not fail
@@ -212,6 +212,7 @@ type (
 		Reason     string          `json:"reason,omitempty"`
 		ForcedBy   string          `json:"forced_by,omitempty"`
 		ExitStatus *int            `json:"exit_status,omitempty"`
+		roleJSON
 	}
 	gapJSON struct {
 		Kind  history.GapKind `json:"kind"`
@@ -245,6 +246,7 @@ func (r *historyReport) holdToJSON(h history.Hold) holdJSON {
 		End: r.local(h.End), Duration: r.duration(h).Milliseconds(),
 		Outcome: h.Outcome, Presumed: h.Presumed, Planned: h.Planned, Expires: r.local(h.Expires),
 		Reason: h.Reason, ForcedBy: h.ForcedBy, ExitStatus: h.ExitStatus, TookOver: sharing.TookOver(h.Owner),
+		roleJSON: roleToJSON(sharing.Describe(h.Owner)),
 	}
 	if !h.StartUnknown {
 		out.Start = r.local(h.Start)

@@ -6,6 +6,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/sharing"
 )
 
 // pageSize is how many keys are read in one call.
@@ -19,6 +21,10 @@ func (a *app) lsCommand() *cobra.Command {
 		Short:   "List locks",
 		Long: `List the keys that start with PREFIX and have a holder or a waiter, one line per
 holder. HOLDER is [LABEL@]HOST:PID/ID. WAITING is the number of waiters.
+
+The locks of pools, shards and scheduled jobs have their role after the holder,
+such as (pool-item) or (running-job). The standbys of --takeover are listed
+under KEY/standbys.
 
 Further tables show the items of each pool, and the shards of each group by
 member, if there are any.`,
@@ -43,23 +49,40 @@ func (a *app) list(ctx context.Context, m *dlm.Manager, prefix string, asJSON bo
 	if err != nil {
 		return err
 	}
+	reports := reportAll(list, m.Properties())
 	work := findSharedWork(list, prefix)
 	if asJSON {
 		all, places := make([]lockJSON, len(list)), work.places()
 		for i := range list {
-			all[i] = lockToJSON(&list[i])
+			all[i] = lockToJSON(reports[i])
 			all[i].placeJSON = places[list[i].Key]
 		}
 		return output(writeJSON(a.Out, all))
 	}
 	t := newTable(a.Out, lockColumns...)
-	for i := range list {
-		t.lock(&list[i])
+	for _, report := range reports {
+		t.lock(report)
 	}
 	if err := t.flush(); err != nil {
 		return output(err)
 	}
 	return output(work.write(a.Out))
+}
+
+// reportAll adds its standbys to each running job in a listing.
+func reportAll(list []dlm.LockInfo, store driver.Properties) []keyReport {
+	byKey := make(map[string]*dlm.LockInfo, len(list))
+	for i := range list {
+		byKey[list[i].Key] = &list[i]
+	}
+	reports := make([]keyReport, len(list))
+	for i := range list {
+		reports[i] = keyReport{LockInfo: &list[i], store: store}
+		if key, running := sharing.StandbyKey(&list[i], store); running && byKey[key] != nil {
+			reports[i].standbys = sharing.Standbys(byKey[key])
+		}
+	}
+	return reports
 }
 
 // listAll reads all pages of a listing.

@@ -114,10 +114,10 @@ func (a *app) forceRelease(ctx context.Context, m *dlm.Manager, key string, toke
 	}
 	for _, h := range removed {
 		a.say("removed the lock on %s by force: token %d, owner %s, %s, held for %v, %s remaining",
-			display.Quote(key), h.Token, display.Quote(h.Owner), h.Mode, display.Round(h.Held), remaining(h))
+			display.Quote(key), h.Token, display.Holder(h.Owner), h.Mode, display.Round(h.Held), remaining(h))
 	}
 	if asJSON {
-		if err := writeJSON(a.Out, removedJSON{redactKey(key), holdersToJSON(removed)}); err != nil {
+		if err := writeJSON(a.Out, removedJSON{redactKey(key), holdersToJSON(removed, m.Properties())}); err != nil {
 			return output(err)
 		}
 	}

@@ -83,7 +83,7 @@ func TestTakeoverStandby(t *testing.T) {
 		message     string
 		after       time.Duration
 	}{
-		{"minimum hold", "other+once", time.Minute, "is held by other+once/", 0},
+		{"minimum hold", "other+once", time.Minute, " (minimum hold)", 0},
 		{"plain lock", "other", time.Minute, "--takeover ended before the job could run", 99*sec - ms},
 		{"finished", "other+run:600s", 10 * time.Minute, "that run has finished", 0},
 		{"running", "other+run:600s", time.Minute, "--takeover ended before it saw that run end", 99*sec - ms},

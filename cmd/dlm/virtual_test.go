@@ -20,6 +20,7 @@ import (
 	"github.com/go-dlm/dlm/cmd/dlm/internal/traffic"
 	"github.com/go-dlm/dlm/dlmurl"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/sharing"
 	"github.com/go-dlm/dlm/memlock"
 )
 
@@ -206,7 +207,7 @@ func (h *virtualHost) open(context.Context) (driver.Backend, error) {
 	return &virtualBackend{b, h}, err
 }
 
-// virtualBackend applies the host's fault, and logs each release of a granted lock.
+// virtualBackend applies the host's fault, and logs each release of a granted lock but a standby's.
 type virtualBackend struct {
 	*memlock.Backend
 	host *virtualHost
@@ -252,7 +253,7 @@ func (b *virtualBackend) Release(ctx context.Context, lease driver.Lease) error 
 		}
 	}
 	err := b.Backend.Release(ctx, lease)
-	if err == nil && lease.Token != 0 {
+	if err == nil && lease.Token != 0 && !sharing.IsStandby(lease.Owner) {
 		b.host.record("release")
 	}
 	return err

@@ -10,6 +10,7 @@ import (
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
+	"github.com/go-dlm/dlm/internal/sharing"
 )
 
 func (a *app) watchCommand() *cobra.Command {
@@ -46,7 +47,7 @@ func (a *app) watch(ctx context.Context, m *dlm.Manager, key string, interval ti
 	defer ticker.Stop()
 	last, failing := "", false
 	for {
-		info, err := m.GetLock(ctx, key)
+		info, err := readKey(ctx, m, key)
 		switch {
 		case ctx.Err() != nil:
 			return nil
@@ -74,21 +75,23 @@ func (a *app) watch(ctx context.Context, m *dlm.Manager, key string, interval ti
 	}
 }
 
-// fingerprint changes when holders or waiters do.
-func fingerprint(info *dlm.LockInfo) string {
+// fingerprint changes when holders, their roles, waiters or standbys do.
+func fingerprint(info keyReport) string {
 	var b strings.Builder
 	fmt.Fprintln(&b, info.Limit)
 	for _, h := range info.Holders {
-		fmt.Fprintf(&b, "%q %d %v\n", h.Owner, h.Token, h.Mode)
+		fmt.Fprintf(&b, "%q %d %v %s\n", h.Owner, h.Token, h.Mode, sharing.DescribeHolder(h, info.store).Role)
 	}
 	for _, w := range info.Waiters {
 		fmt.Fprintf(&b, "%q %v\n", w.Owner, w.Mode)
 	}
+	for _, s := range info.standbys {
+		fmt.Fprintf(&b, "%q\n", s.Owner)
+	}
 	return b.String()
 }
 
-func (a *app) printChange(info *dlm.LockInfo, asJSON bool) error {
-	info.Key = redactKey(info.Key)
+func (a *app) printChange(info keyReport, asJSON bool) error {
 	now := time.Now().UTC().Format("2006-01-02T15:04:05.000Z")
 	if asJSON {
 		out := lockToJSON(info)
@@ -97,12 +100,17 @@ func (a *app) printChange(info *dlm.LockInfo, asJSON bool) error {
 	}
 	holders := make([]string, 0, len(info.Holders))
 	for _, h := range info.Holders {
-		holders = append(holders, fmt.Sprintf("%s (token %d, %v)", display.Quote(h.Owner), h.Token, h.Mode))
+		holder := cell(sharing.DescribeHolder(h, info.store))
+		holders = append(holders, fmt.Sprintf("%s (token %d, %v)", holder, h.Token, h.Mode))
 	}
 	state := "free"
 	if len(holders) > 0 {
 		state = "held by " + strings.Join(holders, ", ")
 	}
-	_, err := fmt.Fprintf(a.Out, "%s %s %s; %d waiting\n", now, display.Quote(info.Key), state, len(info.Waiters))
+	state += fmt.Sprintf("; %d waiting", len(info.Waiters))
+	if len(info.standbys) > 0 {
+		state += fmt.Sprintf(" and %d standing by", len(info.standbys))
+	}
+	_, err := fmt.Fprintln(a.Out, now, display.Quote(info.Key), state)
 	return err
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/go-dlm/dlm/history"
 	"github.com/go-dlm/dlm/internal/policy"
+	"github.com/go-dlm/dlm/internal/sharing"
 )
 
 // The limit on log lines about abnormal ends.
@@ -40,6 +41,9 @@ func newEndReporter(registry prometheus.Registerer) *endReporter {
 
 // report never blocks, although the log may.
 func (r *endReporter) report(h history.Hold) {
+	if sharing.IsStandby(h.Owner) { // it protects no work, so its end is no reason for an alert
+		return
+	}
 	if h.Outcome == history.Expired && h.Planned {
 		h.Outcome = history.Released
 	}

@@ -155,8 +155,8 @@ func TestSearch(t *testing.T) {
 		} {
 			want(f, f.keys("search="+url.QueryEscape(text)), keys)
 		}
-		want(f, *f.list("search=mailer").Data.Rows[0].Match, matchView{"waiter", "Mailer_EU" + random})
-		want(f, *f.list("search=mailer+eu").Data.Rows[0].Match, matchView{"waiter", "Mailer_EU" + random})
+		want(f, *f.list("search=mailer").Data.Rows[0].Match, matchView{Role: "waiter", Owner: "Mailer_EU" + random})
+		want(f, *f.list("search=mailer+eu").Data.Rows[0].Match, matchView{Role: "waiter", Owner: "Mailer_EU" + random})
 		want(f, f.keys("search=1&prefix=b/"), "b/1")
 		f.client = "team"
 		want(f, f.keys("search=customer"), "")

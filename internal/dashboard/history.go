@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/history"
+	"github.com/go-dlm/dlm/internal/sharing"
 )
 
 const (
@@ -37,6 +38,7 @@ type holdView struct {
 	Reason       string          `json:"reason"`
 	ForcedBy     string          `json:"forcedBy"`
 	ExitStatus   *int            `json:"exitStatus"`
+	Party        *partyView      `json:"party,omitempty"`
 }
 
 // gapView combines the gaps of one kind that end between the same two holds.
@@ -61,6 +63,7 @@ func newHoldView(h history.Hold) holdView {
 		Waited: h.Waited.Milliseconds(), Start: unixMilli(h.Start), StartUnknown: h.StartUnknown, End: unixMilli(h.End),
 		Outcome: h.Outcome, Planned: h.Outcome.Abnormal() && !h.Abnormal(),
 		Presumed: h.Presumed, Reason: h.Reason, ForcedBy: h.ForcedBy, ExitStatus: h.ExitStatus,
+		Party: newPartyView(sharing.Describe(h.Owner)),
 	}
 }
 

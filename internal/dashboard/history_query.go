@@ -11,6 +11,7 @@ import (
 	"github.com/go-dlm/dlm/history"
 	"github.com/go-dlm/dlm/internal/apiconv"
 	"github.com/go-dlm/dlm/internal/daemon/access"
+	"github.com/go-dlm/dlm/internal/sharing"
 )
 
 const maxCursorLen = 4096
@@ -63,7 +64,7 @@ func (d *Dashboard) readJournal(r *http.Request, client *access.Client, q histor
 
 func parseHistoryQuery(params url.Values, client *access.Client) (q history.Query, err error) {
 	q = history.Query{
-		Key: params.Get("key"), Prefixes: client.Scope(params.Get("prefix")), Search: params.Get("search"),
+		Key: params.Get("key"), Prefixes: client.Scope(params.Get("prefix")), Search: sharing.SearchText(params.Get("search")),
 		Lost: params.Get("lost") == "1", After: params.Get("after"),
 	}
 	if params.Has("key") {

@@ -10,6 +10,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/apiconv"
 	"github.com/go-dlm/dlm/internal/daemon/access"
+	"github.com/go-dlm/dlm/internal/sharing"
 )
 
 const (
@@ -25,6 +26,8 @@ type keyView struct {
 	HolderCount  int          `json:"holderCount"`
 	Waiters      []waiterView `json:"waiters"`
 	WaiterCount  int          `json:"waiterCount"`
+	Standbys     []waiterView `json:"standbys,omitempty"` // of the job that holds the key
+	StandbyCount int          `json:"standbyCount,omitempty"`
 	History      []endedView  `json:"history"` // newest first
 	SampledSince int64        `json:"sampledSince"`
 	SampledAt    int64        `json:"sampledAt"`
@@ -32,18 +35,33 @@ type keyView struct {
 }
 
 type holderView struct {
-	Owner     string `json:"owner"`
-	Token     int64  `json:"token,string"`
-	Mode      string `json:"mode"`
-	Held      int64  `json:"held"`
-	TTL       int64  `json:"ttl"`
-	Remaining int64  `json:"remaining"`
+	Owner     string     `json:"owner"`
+	Token     int64      `json:"token,string"`
+	Mode      string     `json:"mode"`
+	Held      int64      `json:"held"`
+	TTL       int64      `json:"ttl"`
+	Remaining int64      `json:"remaining"`
+	Party     *partyView `json:"party,omitempty"`
+}
+
+// partyView is a holder or a waiter in plain words. It is nil for an ordinary lock.
+type partyView struct {
+	Value string `json:"value"` // the owner without the tags of its role
+	Role  string `json:"role"`
+}
+
+func newPartyView(p sharing.Party) *partyView {
+	if p.Role == "" {
+		return nil
+	}
+	return &partyView{p.Value(), p.Role}
 }
 
 type waiterView struct {
-	Owner   string `json:"owner"`
-	Mode    string `json:"mode"`
-	Waiting int64  `json:"waiting"`
+	Owner   string     `json:"owner"`
+	Mode    string     `json:"mode"`
+	Waiting int64      `json:"waiting"`
+	Party   *partyView `json:"party,omitempty"`
 }
 
 type endedView struct {
@@ -63,14 +81,33 @@ func modeName(mode driver.Mode, limit int) string {
 	return ""
 }
 
-func newHolderView(h driver.HolderInfo, limit int) holderView {
-	return holderView{h.Owner, h.Token, modeName(h.Mode, limit), h.Held.Milliseconds(), h.TTL.Milliseconds(), h.Remaining.Milliseconds()}
+func newHolderView(h driver.HolderInfo, limit int, party sharing.Party) holderView {
+	return holderView{
+		h.Owner, h.Token, modeName(h.Mode, limit), h.Held.Milliseconds(), h.TTL.Milliseconds(), h.Remaining.Milliseconds(), newPartyView(party),
+	}
 }
 
-func (k *keyState) holderView(h driver.HolderInfo) holderView { return newHolderView(h, k.Limit) }
+func (k *keyState) holderView(h driver.HolderInfo, store driver.Properties) holderView {
+	return newHolderView(h, k.Limit, sharing.DescribeHolder(h, store))
+}
 
 func (k *keyState) waiterView(w driver.WaiterInfo) waiterView {
-	return waiterView{w.Owner, modeName(w.Mode, k.Limit), w.Waiting.Milliseconds()}
+	return waiterView{w.Owner, modeName(w.Mode, k.Limit), w.Waiting.Milliseconds(), newPartyView(sharing.DescribeWaiter(w.Owner))}
+}
+
+func newStandbyView(s sharing.Standby) waiterView {
+	return waiterView{Owner: s.Owner, Waiting: s.Waiting.Milliseconds(), Party: newPartyView(sharing.Describe(s.Owner))}
+}
+
+// standbys returns the standbys of a key that a running job holds. Whoever may read a key
+// may also read the keys that begin with it.
+func (s sample) standbys(tick *keyState, store driver.Properties) []sharing.Standby {
+	key, running := sharing.StandbyKey(&tick.KeyInfo, store)
+	if !running {
+		return nil
+	}
+	state := s.find(key)
+	return sharing.Standbys(&state.KeyInfo)
 }
 
 func (d *Dashboard) getKey(r *http.Request, client *access.Client) (*response[keyView], error) {
@@ -80,11 +117,14 @@ func (d *Dashboard) getKey(r *http.Request, client *access.Client) (*response[ke
 	}
 	// A key sorts first under its own prefix, so truncation never hides it.
 	part := d.narrow(r.Context(), d.locks.start(&d.tasks).await(r.Context()), key)
-	state := part.value.find(key)
+	state, store := part.value.find(key), d.cfg.Backend.Properties()
+	holders := firstViews(state.Holders, maxRows, func(h driver.HolderInfo) holderView { return state.holderView(h, store) })
+	standbys := part.value.standbys(&state, store)
 	return &response[keyView]{statusOf(d, client, part), keyView{
 		Key: key, Limit: state.Limit,
-		Holders: firstViews(state.Holders, maxRows, state.holderView), HolderCount: len(state.Holders),
+		Holders: holders, HolderCount: len(state.Holders),
 		Waiters: firstViews(state.Waiters, maxRows, state.waiterView), WaiterCount: len(state.Waiters),
+		Standbys: firstViews(standbys, maxRows, newStandbyView), StandbyCount: len(standbys),
 		History: timeline(part.value.history, key), SampledSince: part.value.started.UnixMilli(), SampledAt: part.value.at.UnixMilli(),
 		CanForce: d.cfg.Force != nil && client.Require(access.Force) == nil,
 	}}, nil
@@ -94,7 +134,8 @@ func timeline(history []endedGrant, key string) []endedView {
 	views := []endedView{}
 	for _, g := range slices.Backward(history) {
 		if g.key == key && len(views) < maxTimeline {
-			views = append(views, endedView{newHolderView(g.holder, g.limit), g.lastSeen.UnixMilli(), g.goneBy.UnixMilli()})
+			holder := newHolderView(g.holder, g.limit, sharing.Describe(g.holder.Owner))
+			views = append(views, endedView{holder, g.lastSeen.UnixMilli(), g.goneBy.UnixMilli()})
 		}
 	}
 	return views

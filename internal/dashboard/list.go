@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/apiconv"
 	"github.com/go-dlm/dlm/internal/daemon/access"
 )
@@ -65,12 +66,12 @@ func (d *Dashboard) listLocks(r *http.Request, client *access.Client) (*response
 		return nil, err
 	}
 	found := d.selectKeys(r.Context(), client.Scope(query.prefix), query.search)
-	view := newListView(found.keys, query)
+	view := newListView(found.keys, query, d.cfg.Backend.Properties())
 	view.Truncated = found.truncated
 	return &response[listView]{statusOf(d, client, found.readings...), view}, nil
 }
 
-func newListView(keys []*keyState, query listQuery) listView {
+func newListView(keys []*keyState, query listQuery, store driver.Properties) listView {
 	v := listView{Keys: len(keys), Pages: max((len(keys)+pageSize-1)/pageSize, 1)}
 	for _, k := range keys {
 		v.Waiters += len(k.Waiters)
@@ -81,14 +82,14 @@ func newListView(keys []*keyState, query listQuery) listView {
 	}
 	slices.SortFunc(keys, query.order)
 	v.Page = min(query.page, v.Pages) // the list may have shrunk
-	v.Rows = firstViews(keys[(v.Page-1)*pageSize:], pageSize, func(k *keyState) rowView { return newRowView(k, newSearch(query.search)) })
+	v.Rows = firstViews(keys[(v.Page-1)*pageSize:], pageSize, func(k *keyState) rowView { return newRowView(k, newSearch(query.search), store) })
 	return v
 }
 
-func newRowView(k *keyState, s search) rowView {
+func newRowView(k *keyState, s search, store driver.Properties) rowView {
 	row := rowView{Key: k.Key, Limit: k.Limit, Holders: len(k.Holders), Waiters: len(k.Waiters), LongestWait: k.longestWait()}
 	if len(k.Holders) > 0 {
-		row.Oldest = new(k.holderView(k.Holders[0]))
+		row.Oldest = new(k.holderView(k.Holders[0], store))
 	}
 	row.Match, _ = s.match(k)
 	return row

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/go-dlm/dlm/internal/setting"
+	"github.com/go-dlm/dlm/internal/sharing"
 )
 
 // A shorter search would match the random part of some owners by chance.
@@ -28,6 +29,17 @@ func newSearch(text string) search {
 func contains(text, part string) bool { return strings.Contains(strings.ToLower(text), part) }
 
 func (s search) inOwner(owner string) bool {
+	if s.inValue(owner) {
+		return true
+	}
+	if !strings.ContainsAny(owner, "+~") { // it has no role; this check is faster than Describe
+		return false
+	}
+	p := sharing.Describe(owner)
+	return s.inValue(p.Value()) || strings.Contains(p.Role, s.text)
+}
+
+func (s search) inValue(owner string) bool {
 	return ownerContains(owner, s.text) || s.label != s.text && s.label != "" && ownerContains(owner, s.label)
 }
 
@@ -42,8 +54,9 @@ func ownerContains(owner, part string) bool {
 
 // matchView is the holder or waiter for which a search found a key.
 type matchView struct {
-	Role  string `json:"role"`
-	Owner string `json:"owner"`
+	Role  string     `json:"role"`
+	Owner string     `json:"owner"`
+	Party *partyView `json:"party,omitempty"`
 }
 
 // match returns no view if the list shows the match anyway: in the key or its oldest holder.
@@ -56,12 +69,12 @@ func (s search) match(k *keyState) (_ *matchView, ok bool) {
 			if i == 0 {
 				return nil, true
 			}
-			return &matchView{"holder", h.Owner}, true
+			return &matchView{"holder", h.Owner, newPartyView(sharing.Describe(h.Owner))}, true
 		}
 	}
 	for _, w := range k.Waiters {
 		if s.inOwner(w.Owner) {
-			return &matchView{"waiter", w.Owner}, true
+			return &matchView{"waiter", w.Owner, newPartyView(sharing.DescribeWaiter(w.Owner))}, true
 		}
 	}
 	return nil, false

@@ -15,8 +15,23 @@ export interface JournalResponse<T> {
   data: T | null;
 }
 
-export interface HolderView {
+export interface PartyView {
+  value: string;
+  role: string;
+}
+
+/** A holder or a waiter. */
+export interface Owned {
   owner: string;
+  party?: PartyView;
+}
+
+export interface WaiterView extends Owned {
+  mode: string;
+  waiting: number;
+}
+
+export interface HolderView extends Owned {
   token: string;
   mode: string;
   held: number;
@@ -31,7 +46,7 @@ export interface RowView {
   oldest: HolderView | null;
   waiters: number;
   longestWait: number;
-  match: { role: string; owner: string } | null;
+  match: (Owned & { role: string }) | null;
 }
 
 export interface ListView {
@@ -50,8 +65,10 @@ export interface KeyView {
   limit: number;
   holders: HolderView[];
   holderCount: number;
-  waiters: { owner: string; mode: string; waiting: number }[];
+  waiters: WaiterView[];
   waiterCount: number;
+  standbys?: WaiterView[];
+  standbyCount?: number;
   history: (HolderView & { lastSeen: number; goneBy: number })[];
   sampledSince: number;
   sampledAt: number;
@@ -99,10 +116,9 @@ export interface ClusterView {
   members: { name: string; address: string; voter: boolean; leader: boolean; reachable: boolean; lag: number; error: string }[];
 }
 
-export interface HoldView {
+export interface HoldView extends Owned {
   key: string;
   token: string;
-  owner: string;
   label: string;
   client: string;
   mode: string;

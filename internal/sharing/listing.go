@@ -54,12 +54,12 @@ func Pools(list []driver.KeyInfo) []Pool {
 		if pools[name] == nil || len(info.Holders) == 0 {
 			continue
 		}
-		label, r := parseOwner(info.Holders[0].Owner)
+		owner := info.Holders[0].Owner
+		_, r := parseOwner(owner)
 		if r.name == "pool" { // a queue
 			continue
 		}
-		label = rankTag.ReplaceAllString(label, "")
-		item := Item{Name: info.Key[len(name)+1:], Key: info.Key, Holder: label, OutOfService: r.name != "item"}
+		item := Item{Name: info.Key[len(name)+1:], Key: info.Key, Holder: Describe(owner).Name, OutOfService: r.name != "item"}
 		pools[name].Items = append(pools[name].Items, item)
 	}
 	var sorted []Pool

@@ -42,11 +42,11 @@ func RunRole(window time.Duration, tookOver bool) string {
 
 // role is a parsed role. The zero role is that of a plain lock.
 type role struct {
-	name   string // "pool", "item", "once", "run" or "takeover"
+	name   string // "pool", "item", "once", "run", "takeover" or "standby"
 	number int64  // the slashes of an item, or the seconds of a window
 }
 
-var rolePattern = regexp.MustCompile(`\+(?:(pool|item|once)|(item):([0-9]{1,3})|(run|takeover):([0-9]{1,9})s)$`)
+var rolePattern = regexp.MustCompile(`\+(?:(pool|item|once|standby)|(item):([0-9]{1,3})|(run|takeover):([0-9]{1,9})s)$`)
 
 // parseOwner splits a lock's value into the caller's own label and the role.
 func parseOwner(owner string) (label string, r role) {

@@ -59,10 +59,14 @@ func sharingDefaults(s *scene) {
 	item.wantHeld()
 	standby.wantPending()
 	next.wantPending()
+	if info, err := s.manager.GetLock(s.Context(), run.Key+sharing.StandbySuffix); err != nil || len(sharing.Standbys(info)) != 2 {
+		s.Errorf("the standbys are listed as %+v, %v; want this language's and Go's", info, err)
+	}
 	run.release().want(agent.OK)
 	item.release().want(agent.OK)
 	standby.want(agent.Held)
 	daemontest.WantError(s, goStandby(), dlm.ErrHeld)
+	s.wantHolders(run.Key + sharing.StandbySuffix)
 	s.wantHolders(s.key("pool/a"), next.token())
 }
 

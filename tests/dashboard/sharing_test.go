@@ -3,6 +3,7 @@ package dashboard_test
 import (
 	"context"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/go-dlm/dlm"
@@ -45,4 +46,29 @@ func poolsAndShards(b browser) {
 	b.checkLayout("sharing")
 	b.click("#pool-0-table a")
 	b.await("#holders-table", markupLabel)
+	b.await("#holders-table", "(pool item)")
+
+	takeover, err := dlm.NewTakeover(m, "job", time.Hour, nil)
+	b.Must(err)
+	var ticks sync.WaitGroup
+	ctx, stop := context.WithCancel(b.Context())
+	defer ticks.Wait()
+	defer stop()
+	for range 2 {
+		ticks.Go(func() {
+			_ = takeover.Do(ctx, "1", func(ctx context.Context) error { // it ends with the cancellation
+				<-ctx.Done()
+				return ctx.Err()
+			})
+		})
+	}
+	b.open(ui.url + "/ui/#key?key=job%401")
+	b.await("#holders-table", "(running job)")
+	b.await("#standbys-table", markupLabel)
+	b.open(ui.url + "/ui/#locks")
+	for _, role := range []string{"(pool item)", "(group member)", "(shard)", "(running job)", "(standby)"} {
+		b.await("#locks-table", role)
+	}
+	b.want(`/[+](item|run|standby)|shards=/.test(document.querySelector('main').innerText)`, "false")
+	b.want("document.querySelectorAll('main img, body script').length", "0")
 }

@@ -39,12 +39,12 @@ async def test_standby_takes_over_when_the_lease_expires_and_the_tick_then_stays
     second = b.start(tick("b"))
     await sleep(100.5)
     third = c.start(tick("c"))
-    assert (first.remaining(), await a.labels()) == (29.5, {"k": ["a+run:3600s"]})
+    assert (first.remaining(), await a.labels()) == (29.5, {"k": ["a+run:3600s"], "k/standbys": ["b+standby"]})
     a.crash()
     await sleep(29)
     c.crash()
     run = await second
-    assert (round(loop_time(), 2), await b.labels()) == (130, {"k": ["b+takeover:3600s"]})
+    assert (round(loop_time(), 2), (await b.labels())["k"]) == (130, ["b+takeover:3600s"])
     assert (run.token > first.token, first.loss().reason) == (True, "expired")
 
     c.fault = lambda *_: None
@@ -78,6 +78,35 @@ async def test_only_an_unfinished_runner_or_a_plain_lock_is_waited_for(label, tt
     a, b = hosts(2)
     await a.start(Claim("k", ttl, 0, label=label))
     assert await wait([b.start(tick())], 5) != stands_by
+
+
+@virtual
+async def test_standby_is_listed_while_it_stands_by():
+    a, b = hosts(2)
+    run = await a.start(tick("a"))
+    standby = b.start(tick("b"))
+    await sleep(100)
+    assert await a.labels() == {"k": ["a+run:3600s"], "k/standbys": ["b+standby"]}
+    b.crash()
+    await sleep(60)
+    assert list(await a.labels()) == ["k"]
+    b.fault = lambda *_: None
+    await sleep(15)
+    assert list(await a.labels()) == ["k", "k/standbys"]
+    await complete(a, run)
+    await error_of(standby)
+    assert list(await a.labels()) == ["k"]
+
+
+@pytest.mark.parametrize("fault", ["refused", "silent", failure("PERMISSION_DENIED"), failure("UNSUPPORTED")])
+@virtual
+async def test_standby_that_cannot_be_listed_takes_over_as_soon(fault):
+    a, b = hosts(2)
+    await a.start(tick("a"))
+    a.crash()
+    b.fault = lambda _, body: fault if body.get("key") == "k/standbys" else None
+    await b.start(tick("b"))
+    assert round(loop_time(), 2) == 30
 
 
 @virtual

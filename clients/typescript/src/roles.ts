@@ -5,6 +5,7 @@ import type { Holder } from "./types.js";
 export const maxLabelBytes = 128;
 export const poolRole = "+pool";
 export const onceRole = "+once";
+export const standbyRole = "+standby";
 
 /** Appends a role. The label is cut between two characters to leave room for it. */
 export function withRole(label: string, role: string): string {

@@ -13,6 +13,7 @@ import {
   UnavailableError,
 } from "./errors.js";
 import { discard, type Grant, keepUnlessAborted } from "./grant.js";
+import { Presence } from "./presence.js";
 import { runnerRole, tickState, withRole } from "./roles.js";
 import type { KeyInfo } from "./types.js";
 import { type OnOutage, warn } from "./warnings.js";
@@ -42,11 +43,14 @@ export class Standby {
   #warned = false;
   /** Why the latest poll did not get the lock. */
   #lastError: Error | undefined;
+  readonly #presence: Presence;
 
   constructor(
     private readonly backend: Backend,
     private readonly tick: TickClaim,
-  ) {}
+  ) {
+    this.#presence = new Presence(backend, tick);
+  }
 
   /** Resolves to the tick's lock if this host is to run it. */
   async run(signal: AbortSignal): Promise<Grant> {
@@ -73,9 +77,14 @@ export class Standby {
   }
 
   async #pollUntilGranted(signal: AbortSignal): Promise<Grant> {
-    let grant = await this.#request(0, signal);
-    while (!grant) grant = await this.#poll(signal);
-    return grant;
+    try {
+      let grant = await this.#request(0, signal);
+      while (!grant) grant = await this.#poll(signal);
+      return grant;
+    } catch (error) {
+      await this.#presence.close();
+      throw error;
+    }
   }
 
   #pauseMs(): number {
@@ -92,7 +101,10 @@ export class Standby {
       if (!holder) grant = await this.#request(0, signal);
       // A semaphore's queue admits no plain lock.
       else if (tickState(holder) === "blocked" && info.permits <= 1) grant = await this.#queue(signal);
-      else if (holder.remainingMs > 0) pauseMs = Math.min(pauseMs, holder.remainingMs + 1);
+      else {
+        this.#presence.show();
+        if (holder.remainingMs > 0) pauseMs = Math.min(pauseMs, holder.remainingMs + 1);
+      }
     }
     if (!grant) await sleep(this.backend.clock, pauseMs, signal);
     return grant;
@@ -139,6 +151,7 @@ export class Standby {
   /** Resolves to the tick's lock, or to undefined after a failure that can pass. */
   #request(waitMs: number, signal: AbortSignal): Promise<Grant | undefined> {
     const { tick } = this;
+    this.#presence.hide(); // it may count towards a limit on this client's locks
     const label = withRole(tick.label, runnerRole(tick.windowMs, this.#sawRunner));
     return this.#unlessFailing(() => this.backend.acquire({ ...tick, label, waitMs }, signal, this.#warnOnce), signal);
   }

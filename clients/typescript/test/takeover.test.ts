@@ -18,7 +18,7 @@ function standingBy(get: (request: Seen) => Reply): World {
   const world = new World("dlm://a");
   world.script = (request) => {
     if (request.method === "Get") return get(request);
-    return request.method === "TryLock" && on(world, "TryLock").length === 1 ? refusal("HELD") : undefined;
+    return request === on(world, "TryLock")[0] ? refusal("HELD") : undefined;
   };
   return world;
 }
@@ -32,11 +32,31 @@ test("a standby takes over when the lease expires, renews, and marks the tick as
   const tries = world.seen.filter(({ method }) => method === "TryLock").map(({ at, body }) => [at, body.key, body.label, body.ttl]);
   assert.deepEqual(tries, [
     [0, "k", "me+run:3600s", "30.000s"],
+    [0, "k/standbys", "me+standby", "30.000s"],
     [100_501, "k", "me+takeover:3600s", "30.000s"],
     [100_501, "k/ttl-check", "me", "3600.000s"],
   ]);
   assert.deepEqual(on(world, "Extend").map(({ body }) => body.ttl), ["30.000s", "30.000s", "30.000s", "3600.000s"]);
-  assert.deepEqual([world.bodies("Release").map(({ key }) => key), world.calls("Report")], [["k/ttl-check"], ["a@135000"]]);
+  assert.deepEqual([world.bodies("Release").map(({ key }) => key), world.calls("Report")], [["k/standbys", "k/ttl-check"], ["a@135000"]]);
+});
+
+test("a standby is listed until it gives up", async () => {
+  const world = standingBy(({ at }) => (at < 100_000 ? running : holder("other+run:3600s/1", 3600)));
+  const result = world.watch(world.client.takeover("k", hour, () => assert.fail()));
+  await world.clock.runTo(200_000);
+  assert.deepEqual(on(world, "TryLock", "k/standbys").map(({ body }) => body.mode), ["MODE_SHARED"]);
+  assert.deepEqual([on(world, "Release", "k/standbys").map(({ at }) => at), world.busy], [[result.at], false]);
+});
+
+test("a standby that cannot be listed takes over as soon", async () => {
+  for (const reply of [reset, silent, refusal("PERMISSION_DENIED"), refusal("UNSUPPORTED")]) {
+    const world = standingBy(({ at }) => (at < 20_500 ? holder("other+run:3600s/1", 30, 20.5 - at / 1000) : free));
+    const { script } = world;
+    world.script = (request) => (request.body.key === "k/standbys" ? reply : script(request));
+    const result = world.watch(world.client.takeover("k", hour, () => world.clock.now()));
+    await world.clock.runTo(100_000);
+    assert.equal(result.value, 20_501);
+  }
 });
 
 test("among runs, only an unfinished runner is waited for", async () => {

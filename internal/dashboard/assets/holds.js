@@ -41,7 +41,7 @@ export const tone = (hold) => (hold.planned ? "" : (tones[hold.outcome] ?? ""));
 
 /** @param {HoldView} hold */
 export function holderName(hold) {
-  const shown = label(hold.label || hold.owner);
+  const shown = label(hold.party?.value ?? (hold.label || hold.owner));
   return ["", "anonymous"].includes(hold.client) || shown.endsWith(`@${hold.client}`) ? shown : `${shown}@${hold.client}`;
 }
 
@@ -70,7 +70,7 @@ function cells(hold, now) {
   const unknown = hold.outcome === "unknown";
   const bound = unknown ? "≥ " : hold.presumed ? "≈ " : "";
   return [
-    [owner(hold.owner, holderName(hold)), detail(`token ${hold.token}`, !["", "exclusive"].includes(hold.mode) && `, ${hold.mode}`)],
+    [owner(hold, holderName(hold)), detail(`token ${hold.token}`, !["", "exclusive"].includes(hold.mode) && `, ${hold.mode}`)],
     hold.startUnknown ? muted("not recorded") : time(hold.start),
     hold.end ? [time(hold.end), unknown ? detail("or later") : hold.presumed && detail("presumed")] : none,
     hold.startUnknown ? none : nowrap(exactDuration(hold.waited)),

@@ -6,7 +6,7 @@ import { timelineChart } from "./charts.js";
 import { h } from "./dom.js";
 import { count, date, duration, toInput, visible, withQuery, zone } from "./format.js";
 import { describeGap, fromJournal, holderName, holdsTable, incomplete, noJournal, olderLinks, outcomeName } from "./holds.js";
-import { badge, bar, code, detail, heading, lease, link, liveSection, name, none, note, nowrap, owner, table, time } from "./widgets.js";
+import { badge, bar, code, detail, heading, lease, link, liveSection, name, none, note, nowrap, owner, plainOwner, table, time } from "./widgets.js";
 
 /** @param {unknown[]} shown @param {number} total */
 const omitted = (shown, total) => total > shown.length && note(`Showing the first ${shown.length} of ${count(total)}.`);
@@ -17,8 +17,8 @@ const modeBadge = (mode) => (mode ? badge(mode) : none);
 /** @param {KeyView} data */
 function holdersTable({ key, holders, canForce }) {
   const rows = holders.map((holder) => [
-    name(holder.owner), code(holder.token), modeBadge(holder.mode), nowrap(duration(holder.held)), lease(holder),
-    h("button", { class: "critical", "data-id": holder.token, "data-key": key, "data-token": holder.token, "data-owner": holder.owner },
+    owner(holder, plainOwner(holder)), code(holder.token), modeBadge(holder.mode), nowrap(duration(holder.held)), lease(holder),
+    h("button", { class: "critical", "data-id": holder.token, "data-key": key, "data-token": holder.token, "data-owner": plainOwner(holder) },
       "Force release…"),
   ]);
   const columns = ["Owner", "Token", "Mode", "Held for", "Lease left", ...(canForce ? ["Action"] : [])];
@@ -26,8 +26,14 @@ function holdersTable({ key, holders, canForce }) {
 }
 
 /** @param {KeyView} data */
+function standbysTable({ standbys = [], standbyCount = 0 }) {
+  const rows = standbys.map((standby) => [name(plainOwner(standby)), duration(standby.waiting)]);
+  return rows.length > 0 && [heading("Standbys"), table("standbys", ["Owner", "Waiting for"], rows, ""), omitted(standbys, standbyCount)];
+}
+
+/** @param {KeyView} data */
 function present(data) {
-  const queue = data.waiters.map((waiter, i) => [name(waiter.owner), count(i + 1), modeBadge(waiter.mode), duration(waiter.waiting)]);
+  const queue = data.waiters.map((waiter, i) => [owner(waiter, plainOwner(waiter)), count(i + 1), modeBadge(waiter.mode), duration(waiter.waiting)]);
   return [
     heading("Holders", data.limit > 1 && badge(`${data.holderCount} of ${data.limit} permits`)),
     holdersTable(data),
@@ -35,6 +41,7 @@ function present(data) {
     heading("Queue"),
     table("queue", ["Owner", "Position", "Mode", "Waiting for"], queue, "Nobody is waiting."),
     omitted(data.waiters, data.waiterCount),
+    standbysTable(data),
   ];
 }
 
@@ -46,7 +53,7 @@ function sampledTimeline({ holders, history, sampledAt, sampledSince }) {
   const start = Math.min(...grants.map(grantedAt));
   const span = Math.max(sampledAt - start, 1);
   const rows = grants.map((grant) => [
-    owner(grant.owner), code(grant.token), time(grantedAt(grant)),
+    owner(grant), code(grant.token), time(grantedAt(grant)),
     grant.goneBy ? [time(grant.goneBy), detail(`or up to ${duration(grant.goneBy - grant.lastSeen)} earlier`)] : badge("holding", "ok"),
     bar((grantedAt(grant) - start) / span, grant.held / span, grant.goneBy ? "wide" : "wide ok"),
   ]);
@@ -74,7 +81,7 @@ function needsSamples({ live, journal: { holds: response }, params }) {
  */
 function answer({ holds, gaps, next, complete, readAt }, at) {
   if (at > readAt) return h("p", { id: "answer", class: "banner" }, time(at), " is in the future.");
-  const holders = holds.map((hold, i) => [i > 0 && ", ", owner(hold.owner, holderName(hold)), ` (token ${hold.token}, ${outcomeName(hold)})`]);
+  const holders = holds.map((hold, i) => [i > 0 && ", ", owner(hold, holderName(hold)), ` (token ${hold.token}, ${outcomeName(hold)})`]);
   return h("p", { id: "answer", class: `banner ${gaps.length > 0 ? "warning" : ""}` },
     at % 60_000 === 0 ? "In the minute from " : "At ", time(at), holds.length > 0 ? [" the key was held by ", holders, next && " and others", "."]
       : gaps.length > 0 ? " the holder is unknown." : [" no hold is recorded.", !complete && ` ${incomplete}`],

@@ -16,7 +16,7 @@ const filters = (params) => ({ search: params.get("search"), prefix: params.get(
 function lockRow({ key, limit, holders, oldest, waiters, longestWait, match }) {
   return [
     keyLink(key),
-    [oldest ? owner(oldest.owner) : none, holders > 1 && muted(` +${count(holders - 1)}`), match && detail(`${match.role} `, owner(match.owner))],
+    [oldest ? owner(oldest) : none, holders > 1 && muted(` +${count(holders - 1)}`), match && detail(`${match.role} `, owner(match))],
     limit > 1 ? badge(`${holders} of ${limit} permits`) : oldest?.mode ? badge(oldest.mode) : none,
     oldest ? nowrap(duration(oldest.held)) : none,
     oldest ? lease(oldest) : none,

@@ -1,6 +1,6 @@
 // Elements that several pages use.
 
-/** @import { Child, HolderView, PageState } from "../types.js" */
+/** @import { Child, HolderView, Owned, PageState } from "../types.js" */
 
 import { h } from "./dom.js";
 import { date, duration, label, timeOfDay, visible, withQuery } from "./format.js";
@@ -20,8 +20,11 @@ export const nowrap = (...children) => h("span", { class: "nowrap" }, children);
 export const code = (text) => h("code", {}, text);
 /** @param {string} text */
 export const name = (text) => h("span", { class: "name" }, visible(text));
-/** @param {string} value */
-export const owner = (value, shown = label(value)) => h("span", { title: visible(value) }, name(shown));
+/** Returns an owner without the tags of its role. @param {Owned} who */
+export const plainOwner = (who) => who.party?.value ?? who.owner;
+/** A holder or a waiter, and its role. The tooltip has the stored value. @param {Owned} who */
+export const owner = (who, shown = label(plainOwner(who))) =>
+  h("span", { title: visible(who.owner) }, name(shown), who.party && muted(` (${who.party.role})`));
 /** @param {Child} text */
 export const banner = (text, tone = "") => h("p", { class: `banner ${tone}` }, text);
 /** @param {Child} text */

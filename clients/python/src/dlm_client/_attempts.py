@@ -43,7 +43,10 @@ class Attempts:
 
     async def discard_if(self, unwanted: Callable[[Lease], bool]) -> None:
         """Release or withdraw some of the leases. That goes on if the caller is cancelled."""
+        self.start_discard(unwanted)
+        await wait(self._finishing)
+
+    def start_discard(self, unwanted: Callable[[Lease], bool]) -> None:
         if others := [lease for lease in self._leases if unwanted(lease)]:
             self._finishing.start(self.locks.finish(*others))
         self._leases = [lease for lease in self._leases if not unwanted(lease)]
-        await wait(self._finishing)

@@ -7,6 +7,7 @@ from ._protocol import MAX_LABEL, Holder
 
 POOL = "+pool"
 ONCE = "+once"
+STANDBY = "+standby"
 
 _ONCE = re.compile(r"\+once/[^/]*\Z")
 _RUNNER = re.compile(r"\+(?:run|takeover):([0-9]{1,9})s/[^/]*\Z")

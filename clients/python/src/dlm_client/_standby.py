@@ -20,6 +20,7 @@ from ._errors import (
 from ._lease import Lease
 from ._loop import Task, loop_time, sleep, wait
 from ._nodes import ClusterPin
+from ._presence import Presence
 from ._protocol import TTL_CHECK, Claim, KeyInfo, PermitsError
 from ._threads import warn
 
@@ -36,6 +37,7 @@ class Standby:
 
     def __init__(self, attempts: Attempts, pin: ClusterPin, tick: Claim, began: float) -> None:
         self._attempts, self._pin, self._tick = attempts, pin, tick
+        self._presence = Presence(attempts, tick)
         # A run that finishes after `began` keeps its key for a window from then. So a key that is free before the
         # cutoff has no finished run that this standby failed to see. The rest is the drift margin.
         self._cutoff = began + tick.window - (tick.window / 100 + 0.001)
@@ -50,6 +52,7 @@ class Standby:
             granted = await wait([polling], self._cutoff - loop_time()) and polling.result()
         finally:
             polling.cancel()
+            self._presence.hide()
         why = f"skipped {self._tick.key!r}: the window is over, so another host may have finished the tick"
         if not granted:
             raise self._last_error or UnavailableError(why)
@@ -73,8 +76,10 @@ class Standby:
             # A semaphore's queue admits no plain lock.
             elif roles.tick_state(info.holders[0]) == "blocked" and info.permits <= 1:
                 granted = await self._queue()
-            elif info.holders[0].remaining > 0:
-                pause = min(pause, info.holders[0].remaining + 0.001)
+            else:
+                self._presence.show()
+                if info.holders[0].remaining > 0:
+                    pause = min(pause, info.holders[0].remaining + 0.001)
         if not granted:
             await sleep(pause)
         return granted
@@ -114,6 +119,7 @@ class Standby:
 
     async def _request(self, patience: float = 0) -> Lease | None:
         """Return the tick's lease, or None after a failure that can pass."""
+        self._presence.hide()  # it may count towards a limit on this client's locks
         label = roles.with_role(self._tick.label, roles.runner_role(self._tick.window, self._saw_runner))
         lease = self._attempts.add(replace(self._tick, label=label, wait=patience, window=0))
         try:

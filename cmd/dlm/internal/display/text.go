@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 	"unicode/utf8"
+
+	"github.com/go-dlm/dlm/internal/sharing"
 )
 
 // Quote shows a text so that it cannot do anything to a terminal or a table:
@@ -17,6 +19,12 @@ func Quote(s string) string {
 		return s
 	}
 	return q
+}
+
+// Holder shows a lock's value in a sentence, with its role in plain words.
+func Holder(owner string) string {
+	p := sharing.Describe(owner)
+	return Quote(p.Value()) + p.Note()
 }
 
 // Printable shows a sentence so that it cannot do anything to a terminal.

@@ -1,14 +1,15 @@
 package runner
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/display"
+	"github.com/go-dlm/dlm/internal/sharing"
 )
 
 // waitState is what a waiter knows about its key.
@@ -31,11 +32,8 @@ func (s waitState) describe(elapsed time.Duration) string {
 		text += fmt.Sprintf(", position %d", s.position)
 	}
 	if len(s.holders) > 0 {
-		holder := s.holders[0]
-		if i := strings.LastIndexByte(holder, '/'); i > 0 {
-			holder = holder[:i] // without the random part
-		}
-		text += ", held by " + display.Quote(holder)
+		holder := sharing.Describe(s.holders[0])
+		text += ", held by " + display.Quote(cmp.Or(holder.Name, holder.ID)) + holder.Note()
 	}
 	if len(s.holders) > 1 {
 		text += fmt.Sprintf(" and %d more", len(s.holders)-1)

@@ -34,7 +34,7 @@ func (r *request) explainTake(ctx context.Context, err error) error {
 	if r.want.Items != nil {
 		return r.poolIsFull()
 	}
-	text := r.name + " is held by " + display.Quote(held.Holder)
+	text := r.name + " is held by " + display.Holder(held.Holder)
 	switch {
 	case slices.Contains(r.enclosing, held.Holder):
 		text = r.name + " is held by an enclosing dlm run"

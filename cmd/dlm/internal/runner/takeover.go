@@ -77,7 +77,7 @@ func (j *job) explainSkip(err error, seen sharing.Tick) error {
 	case isHeld && seen == sharing.Blocked:
 		held.Reason = "--takeover ended before the job could run"
 		if j.want.HideConflict { // unlike other conflicts, this one may mean that no host has run the job
-			j.out.Say("warning: %s: %s is held by %s", held.Reason, j.name, display.Quote(held.Holder))
+			j.out.Say("warning: %s: %s is held by %s", held.Reason, j.name, display.Holder(held.Holder))
 		}
 	case isHeld && seen == sharing.Finished:
 		held.Reason = "that run has finished"
@@ -143,7 +143,9 @@ func (s *tickStore) state() sharing.Tick { return sharing.Tick(s.seen.Load()) }
 
 func (s *tickStore) Acquire(ctx context.Context, key string, ttl time.Duration, opts *dlm.AcquireOptions) (*dlm.Lock, error) {
 	lock, err := s.Manager.Acquire(ctx, s.storeKey(key), ttl, opts)
-	s.r.noteOutage(ctx, err)
+	if !strings.HasSuffix(key, sharing.StandbySuffix) {
+		s.r.noteOutage(ctx, err)
+	}
 	return lock, err
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/go-dlm/dlm/cmd/dlm/internal/connect"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/failure"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/sharing"
 )
 
 // acquireTrace records the responses to an acquisition, which the manager
@@ -37,6 +38,9 @@ type acquireTrace struct {
 func (t *acquireTrace) Unwrap() driver.Backend { return t.Backend }
 
 func (t *acquireTrace) Acquire(ctx context.Context, req driver.Request) (driver.Lease, error) {
+	if sharing.IsStandby(req.Owner) { // it only lists a standby, and is not what the user waits for
+		return t.Backend.Acquire(ctx, req)
+	}
 	t.mu.Lock()
 	t.owner = req.Owner
 	t.mu.Unlock()
