@@ -12,9 +12,6 @@ import (
 	"github.com/go-dlm/dlm/history"
 )
 
-// vouchTimeout limits the wait for the daemon. A journal is often read because it is down.
-const vouchTimeout = 3 * time.Second
-
 // storeHistory reads a journal as the history of one store.
 //
 // A journal does not name its store, so it may be complete only for another one. A page
@@ -22,11 +19,13 @@ const vouchTimeout = 3 * time.Second
 type storeHistory struct {
 	journal history.Reader
 	store   func() (*dlmurl.Store, error)
+	// patience limits the wait for the daemon. It is short, because a journal is often read while that is down.
+	patience time.Duration
 }
 
 // storeHistory calls store only when it needs it, because a journal can be read without one.
 func (a *app) storeHistory(j *journal, store func() (*dlmurl.Store, error)) storeHistory {
-	return storeHistory{timedReader{j, a.connectTimeout}, sync.OnceValues(store)}
+	return storeHistory{timedReader{j, a.connectTimeout}, sync.OnceValues(store), a.connectTimeout / 3}
 }
 
 func (s storeHistory) History(ctx context.Context, q history.Query) (history.Page, error) {
@@ -49,7 +48,7 @@ func (s storeHistory) askDaemon(ctx context.Context, q history.Query) history.Pa
 	if err != nil || !isDaemon(store) {
 		return history.Page{}
 	}
-	ctx, cancel := context.WithTimeout(ctx, vouchTimeout)
+	ctx, cancel := context.WithTimeout(ctx, s.patience)
 	defer cancel()
 	backend, err := store.Open(ctx)
 	if err != nil {

@@ -60,6 +60,7 @@ func TestAllStores(t *testing.T) {
 			}
 			t.Run("CloseDuringTick", s.closeDuringTick)
 			t.Run("MarkOutlivesItsManager", s.markOutlivesItsManager)
+			t.Run("StandbysAreListed", s.standbysAreListed)
 			t.Run("ShutdownWithCanceledContext", s.shutdownWithCanceledContext)
 			t.Run("ListReportsRemaining", s.listReportsRemaining)
 			t.Run("LongestTTL", s.longestTTL)

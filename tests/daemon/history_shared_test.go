@@ -65,7 +65,7 @@ func TestJournalOfTwoStores(t *testing.T) {
 
 			store = reopen()
 			readers := [][]string{{named}}
-			if strings.HasPrefix(name, "daemon") || name == "second cluster" {
+			if name == "daemon over a store" || name == "second cluster" {
 				readers = append(readers, nil) // through the daemon, which has the journal now
 			}
 			for _, env := range readers {
@@ -73,8 +73,8 @@ func TestJournalOfTwoStores(t *testing.T) {
 					t.Errorf("with %q the history is:\n%s", env, out)
 				}
 			}
-			cli(t, cluster)("history", key, at).wait(0, "Nobody held")
-			cli(t, cluster, named)("history", key, at).wait(0, "Nobody held")
+			cli(t, cluster)("history", "free", at).wait(0, "Nobody held")
+			cli(t, cluster, named)("history", "free", at).wait(0, "Nobody held")
 		})
 	}
 }

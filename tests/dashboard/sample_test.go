@@ -34,6 +34,8 @@ type sampleSite struct {
 	storeDown, journalDown atomic.Bool
 }
 
+func (*sampleSite) Properties() driver.Properties { return driver.Properties{} }
+
 const invoiceKey = "billing/customer-1042/invoice"
 
 func (s *sampleSite) Inspect(context.Context, string) (driver.KeyInfo, error) {
