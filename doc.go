@@ -8,8 +8,8 @@
 //	}
 //	defer m.Close(context.Background())
 //
-//	err = dlm.WithDistributedLock(ctx, m, "payment:42", 30*time.Second, func(ctx context.Context) error {
-//		return charge(ctx) // ctx is canceled if the lock is lost
+//	err = dlm.WithDistributedLock(ctx, m, "search-index", 30*time.Second, func(ctx context.Context) error {
+//		return rebuild(ctx) // ctx is canceled if the lock is lost
 //	})
 //
 // A lock is a lease: the store keeps it for a time to live (TTL), and the manager
@@ -25,7 +25,9 @@
 //
 // A process that is paused for longer than its lease can resume and act before it
 // notices the loss. No lock can prevent that. Where it would do harm, have the
-// resource reject tokens below the highest it has seen; see package fence.
+// resource reject tokens below the highest it has seen; see package fence. A service
+// that checks no token, such as a payment provider, needs an idempotency key; see
+// docs/guides/payment.md.
 //
 // # Acquiring
 //
