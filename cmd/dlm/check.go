@@ -67,7 +67,7 @@ func (a *app) runAttached(ctx context.Context, h handle.Handle, argv []string) e
 	if h.Socket == "" {
 		return usageError("nothing renews this lock; to run a command under it, take it with dlm acquire --renew")
 	}
-	client, err := a.dialKeeper(h)
+	client, err := a.dialKeeper(ctx, h)
 	if err != nil {
 		return keeperFailure(h, err)
 	}

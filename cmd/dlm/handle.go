@@ -23,19 +23,19 @@ func parseHandle(text string) (handle.Handle, error) {
 
 // dialKeeper connects to the process that renews a handle's locks. That process can need
 // a TTL to find out that they are lost, or to stop their commands.
-func (a *app) dialKeeper(h handle.Handle) (*keeper.Client, error) {
+func (a *app) dialKeeper(ctx context.Context, h handle.Handle) (*keeper.Client, error) {
 	if h.Socket == "" {
 		return nil, keeper.ErrUnreachable
 	}
 	if err := a.checkConnectTimeout(); err != nil {
 		return nil, err
 	}
-	return keeper.Dial(h.Socket, h.Locks[0].TTL+a.connectTimeout)
+	return keeper.Dial(ctx, h.Socket, h.Locks[0].TTL+a.connectTimeout)
 }
 
 // askKeeper makes one request to the process that renews a handle's locks.
 func (a *app) askKeeper(ctx context.Context, h handle.Handle, request func(*keeper.Client, context.Context) error) error {
-	client, err := a.dialKeeper(h)
+	client, err := a.dialKeeper(ctx, h)
 	if err != nil {
 		return err
 	}

@@ -32,6 +32,7 @@ func startTool(t *testing.T, store string, args ...string) tool {
 	p.Dir, p.Env = p.dir, append(p.Env, "SHELL=/bin/sh")
 	p.create("tool", savingTool)
 	p.start().says("ready")
+	t.Cleanup(func() { p.create("saved", "") }) // nothing else ends a tool in a session of its own
 	return p
 }
 
@@ -64,9 +65,9 @@ func (p tool) finishUndisturbed(store string) {
 		p.t.Error("the lock was released while the tool ran")
 	}
 	p.create("saved", "")
-	p.wait()
+	eventually(p.t, func() bool { return !p.runs() })
 	if log := p.read("log"); log != "signal\nsaved\n" {
-		p.t.Errorf("the tool's log is %q, want one signal and its end; messages %q", log, &p.stderr)
+		p.t.Errorf("the tool's log is %q, want one signal and its end", log)
 	}
 }
 
@@ -91,11 +92,32 @@ func TestCancelledToolFinishesUnderTheLock(t *testing.T) {
 				p.signal(sig)
 				p.awaitSignal()
 				p.finishUndisturbed(store)
+				p.wait()
 				if info := get(t, store, "k"); len(info.Holders) > 0 {
 					t.Errorf("still held: %+v", info)
 				}
 			})
 		}
+	}
+}
+
+// Ctrl-C reaches the tool directly. In a script, the command shares dlm's process group.
+func TestCancelledToolFinishesAtATerminal(t *testing.T) {
+	t.Parallel()
+	const run = `"$DLM" run k -- sh -c 'env --default-signal=INT sh tool & wait'`
+	for name, line := range map[string]string{"alone": "exec " + run, "in a script": "trap : INT; " + run + "; true"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			store := newStore(t)
+			p := tool{&process{t: t}, t.TempDir()}
+			p.create("tool", savingTool)
+			term := onTerminal(t, store, "sh", "-c", `cd "$0"; `+line, p.dir)
+			term.await("ready")
+			term.write(ctrlC)
+			p.awaitSignal()
+			p.finishUndisturbed(store)
+			eventually(t, func() bool { return len(get(t, store, "k").Holders) == 0 })
+		})
 	}
 }
 

@@ -26,13 +26,7 @@ type ciScene struct {
 
 func ciNewScene(t *testing.T, script string) *ciScene {
 	addr := servers.StartRedis(t, nil).Addr()
-	// The name is short, so that the sockets of killed jobs are in it too.
-	dir, err := os.MkdirTemp("", "ci")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { os.RemoveAll(dir) })
-	return &ciScene{t: t, script: script, addr: addr, link: servers.StartProxy(t, addr), dir: dir}
+	return &ciScene{t: t, script: script, addr: addr, link: servers.StartProxy(t, addr), dir: t.TempDir()}
 }
 
 // scene runs the system's recipe from the guide, with the edits applied.
@@ -43,7 +37,7 @@ func (c ciSystem) scene(t *testing.T, edits ...string) *ciScene {
 func (s *ciScene) start(name, addr string, env ...string) *ciJob {
 	cmd := exec.Command("bash", "-c", s.script)
 	cmd.Dir = s.t.TempDir()
-	cmd.Env = append(env, "JOB="+name, "ENVIRONMENTS="+s.dir, "TMPDIR="+s.dir, "DLM_BACKEND=redis://"+addr)
+	cmd.Env = append(env, "JOB="+name, "ENVIRONMENTS="+s.dir, "DLM_BACKEND=redis://"+addr)
 	j := &ciJob{&process{t: s.t, cmd: cmd}}
 	j.create("deploy.sh", ciStep)
 	j.create("test.sh", ciStep)

@@ -41,9 +41,9 @@ type Client struct {
 
 // Dial connects to a keeper, which must then respond within the timeout. The error is
 // [ErrEnded] or [ErrUnreachable].
-func Dial(socket string, timeout time.Duration) (*Client, error) {
+func Dial(ctx context.Context, socket string, timeout time.Duration) (*Client, error) {
 	began := time.Now()
-	conn, err := net.Dial("unix", socket)
+	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		return nil, ErrEnded
 	}
