@@ -6,6 +6,7 @@
 //
 //	import _ "github.com/go-dlm/dlm/history/sqlitejournal" // a file on one host
 //	import _ "github.com/go-dlm/dlm/history/pgjournal"     // PostgreSQL, for many hosts
+//	import _ "github.com/go-dlm/dlm/history/mysqljournal"  // MySQL or MariaDB, likewise
 //
 // Any number of recorders can report the same hold to one journal. A journal serves one store.
 package history

@@ -261,8 +261,8 @@ func TestParse(t *testing.T) {
 		"sqlite:///h?max_age=30":         "parameter max_age",
 		"sqlite:///h?rate=0":             "parameter rate",
 		"sqlite:///h?maxage=1d":          "unknown parameter",
-		"redis://u:secret@h":             "a journal is a SQLite file or a PostgreSQL database",
-		"u:secret@h:5432":                "a journal is a SQLite file or a PostgreSQL database",
+		"redis://u:secret@h":             "a journal is a SQLite file or a PostgreSQL or MySQL database",
+		"u:secret@h:5432":                "a journal is a SQLite file or a PostgreSQL or MySQL database",
 		"sqlite://u:secret@h/history.db": "the path must be absolute",
 		"":                               "the URL is empty",
 	} {

@@ -25,7 +25,7 @@ const (
 
 // Location is the parsed URL of a journal.
 type Location struct {
-	// Name is the kind of journal, "sqlite" or "postgres".
+	// Name is the kind of journal, "sqlite", "postgres" or "mysql".
 	Name string
 	// File is the path of a journal that has no server.
 	File string
@@ -97,8 +97,10 @@ func unknownScheme(scheme string) error {
 		return fmt.Errorf(missing, scheme, "sqlitejournal")
 	case "postgres", "postgresql":
 		return fmt.Errorf(missing, scheme, "pgjournal")
+	case "mysql", "mariadb":
+		return fmt.Errorf(missing, scheme, "mysqljournal")
 	}
-	return errors.New("a journal is a SQLite file or a PostgreSQL database; write sqlite:///PATH or postgres://HOST/DATABASE")
+	return errors.New("a journal is a SQLite file or a PostgreSQL or MySQL database; write sqlite:///PATH, postgres://HOST/DATABASE or mysql://HOST/DATABASE")
 }
 
 // invalidError matches dlm.ErrInvalid without adding to the message.

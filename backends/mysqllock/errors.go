@@ -14,6 +14,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/driver/cas"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
+	"github.com/go-dlm/dlm/internal/mysqlurl"
 )
 
 const pkg = storeerr.Package("mysqllock")
@@ -105,18 +106,9 @@ const (
 )
 
 // errorNumber returns the number of a server's error, or 0.
-func errorNumber(err error) uint16 {
-	if e, ok := errors.AsType[*mysql.MySQLError](err); ok {
-		return e.Number
-	}
-	return 0
-}
+func errorNumber(err error) uint16 { return mysqlurl.ErrorNumber(err) }
 
 func hasNumber(err error, numbers ...uint16) bool { return slices.Contains(numbers, errorNumber(err)) }
-
-// lostRace reports a deadlock, a row or table that changed under the statement, or a
-// conflict in a replication group.
-func lostRace(err error) bool { return hasNumber(err, 1213, 1020, 1412, 3101) }
 
 // mayBlameSession reports a statement that failed its guard, or before it: on the columns of
 // a temporary table, or on a database's name in another character set.
@@ -160,7 +152,7 @@ func classify(ctx context.Context, err error) error {
 		return storeerr.NotApplied(fmt.Errorf("%s: %w; raise the limit of the account or the server", pkg, err))
 	case hasNumber(err, erLockWait):
 		return storeerr.NotApplied(fmt.Errorf("%s: %w; %s", pkg, err, lockWaitHint))
-	case lostRace(err), hasNumber(err, erDuplicateKey), errors.Is(err, mysql.ErrPktTooLarge):
+	case mysqlurl.LostRace(err), hasNumber(err, erDuplicateKey), errors.Is(err, mysql.ErrPktTooLarge):
 		return storeerr.NotApplied(fmt.Errorf("%s: %w", pkg, err))
 	case ctx.Err() != nil:
 		return fmt.Errorf("%s: %w", pkg, withCause(ctx, err))
@@ -202,10 +194,8 @@ func notSent(ctx context.Context, err error) error {
 		return problem(ProblemAuth, err, "")
 	case errors.Is(err, mysql.ErrPktSync), errors.Is(err, mysql.ErrMalformPkt), strings.HasPrefix(err.Error(), "unsupported protocol version"):
 		return problem(ProblemNotMySQL, err, "check the host and the port")
-	case hasNumber(err, 1193):
-		return pkg.Invalidf("unknown connection parameter: %w", err)
-	case hasNumber(err, 1054, 1064, 1115, 1228, 1229, 1231, 1232, 1238, 1253, 1273, 1298): // the message would quote the value
-		return pkg.Invalidf("the server rejects the value of a connection parameter (error %d); put text in single quotes", errorNumber(err))
+	case mysqlurl.RejectedParam(err) != nil:
+		return pkg.Invalidf("%w", mysqlurl.RejectedParam(err))
 	case err.Error() == "sql: database is closed":
 		return fmt.Errorf("%w: %s: the application has closed its sql.DB", driver.ErrClosed, pkg)
 	}

@@ -5,6 +5,8 @@ import (
 	"database/sql"
 	"slices"
 	"strings"
+
+	"github.com/go-dlm/dlm/internal/mysqlurl"
 )
 
 // statement is SQL text with a gap for one more condition of its WHERE clause.
@@ -23,8 +25,7 @@ const lockTable = "{table}"
 // A statement must not run as it is under these conditions. They can change at any time,
 // and differ between connections, so each statement tests them itself.
 const (
-	// isReadOnly is needed because the server does not enforce read_only for administrators.
-	isReadOnly = "(CONCAT(@@read_only) NOT IN ('0', 'OFF') OR @@innodb_read_only)"
+	isReadOnly = mysqlurl.IsReadOnly
 	// Under these two, the statement can be part of a transaction that nobody commits.
 	isManualCommit = "@@autocommit = 0"
 	isChained      = "@@completion_type = 'CHAIN'"

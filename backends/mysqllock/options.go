@@ -2,10 +2,9 @@ package mysqllock
 
 import (
 	"cmp"
-	"regexp"
-	"strings"
 	"time"
-	"unicode/utf8"
+
+	"github.com/go-dlm/dlm/internal/mysqlurl"
 )
 
 // Options configures a backend. Nil means the defaults, and so does the zero value of
@@ -40,30 +39,20 @@ type Options struct {
 	TokenOffset int64
 }
 
-const (
-	defaultTable = "dlm_locks"
-	maxPrefixLen = 128
-	tableRule    = "NAME or DATABASE.NAME, each of up to 64 letters, digits and characters of _-$"
-)
-
-var tableName = regexp.MustCompile(`^([\w$-]{1,64}\.)?[\w$-]{1,64}$`)
-
-func validPrefix(prefix string) bool { return len(prefix) <= maxPrefixLen && utf8.ValidString(prefix) }
-
 // withDefaults checks the names. Package cas checks the durations.
 func (o *Options) withDefaults() (opts Options, err error) {
 	if o != nil {
 		opts = *o
 	}
-	opts.Table = cmp.Or(opts.Table, defaultTable)
+	opts.Table = cmp.Or(opts.Table, mysqlurl.DefaultTable)
 	switch {
-	case !tableName.MatchString(opts.Table):
-		err = pkg.Invalidf("Options.Table is %q, must be %s", opts.Table, tableRule)
-	case !validPrefix(opts.Prefix):
-		err = pkg.Invalidf("Options.Prefix is %q, must be up to %d bytes of UTF-8", opts.Prefix, maxPrefixLen)
+	case !mysqlurl.ValidTable(opts.Table):
+		err = pkg.Invalidf("Options.Table is %q, must be %s", opts.Table, mysqlurl.TableRule)
+	case !mysqlurl.ValidPrefix(opts.Prefix):
+		err = pkg.Invalidf("Options.Prefix is %q, must be up to %d bytes of UTF-8", opts.Prefix, mysqlurl.MaxPrefixLen)
 	}
 	return opts, err
 }
 
 // quotedTable is for statements that an administrator runs.
-func (o *Options) quotedTable() string { return "`" + strings.Replace(o.Table, ".", "`.`", 1) + "`" }
+func (o *Options) quotedTable() string { return mysqlurl.QuoteTable(o.Table) }

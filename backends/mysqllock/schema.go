@@ -5,12 +5,12 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
+	"github.com/go-dlm/dlm/internal/mysqlurl"
 )
 
 // SchemaVersion is the version of the table that this package uses.
@@ -65,28 +65,16 @@ func GrantSQL(account string, opts *Options) (string, error) {
 	return text + ";\n", nil
 }
 
-// accountPart is a user or a host, with or without quotes.
-var accountPart = regexp.MustCompile(`^(?:'([\w .%/:@$+*-]+)'|([\w .%/:@$+*-]+))$`)
-
 func (o *Options) grantStatement(account string) (string, error) {
 	return grantOn(o.quotedTable(), "SELECT, INSERT, UPDATE, DELETE", account)
 }
 
 func grantOn(quotedTable, privileges, account string) (string, error) {
-	parts := []string{account}
-	if at := strings.LastIndexByte(account, '@'); at >= 0 {
-		parts = []string{account[:at], account[at+1:]}
+	text, err := mysqlurl.Grant(quotedTable, privileges, account)
+	if err != nil {
+		return "", pkg.Invalidf("%w", err)
 	}
-	for i, part := range parts {
-		match := accountPart.FindStringSubmatch(part)
-		if match == nil {
-			return "", pkg.Invalidf("the account is %q, must be USER or USER@HOST, of letters, digits and characters of _.%%/:@$+*-", account)
-		}
-		parts[i] = "`" + match[1] + match[2] + "`"
-	}
-	// Without this mode, MariaDB would create a missing account, with no password.
-	return "/*M! SET STATEMENT sql_mode = 'NO_AUTO_CREATE_USER' FOR */\nGRANT " + privileges + " ON " +
-		quotedTable + " TO " + strings.Join(parts, "@"), nil
+	return text, nil
 }
 
 // CreateSchema creates the table if it is missing, for which the account needs CREATE.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/go-dlm/dlm/internal/backend/intent"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/mysqlurl"
 )
 
 const (
@@ -141,7 +142,7 @@ func execute(ctx context.Context, c *sql.Conn, text string, write bool) (r resul
 		} else {
 			r.rows, err = queryRows(ctx, c, text)
 		}
-		if !lostRace(err) {
+		if !mysqlurl.LostRace(err) {
 			break
 		}
 	}

@@ -43,20 +43,20 @@ func TestURLAddress(t *testing.T) {
 		"u:p@tcp(h)/db?charset=utf8mb4,utf8&tls=0": "u p tcp h:3306 db",
 	} {
 		m := parse(t, text, noEnv)
-		if got := strings.Join([]string{m.config.User, m.password(), m.config.Net, m.config.Addr, m.config.DBName}, " "); got != want {
+		if got := strings.Join([]string{m.Config.User, m.Password(), m.Config.Net, m.Config.Addr, m.Config.DBName}, " "); got != want {
 			t.Errorf("%s: %q, want %q", text, got, want)
 		}
 	}
 	m := parse(t, "mysql://h/db", func(name string) (string, bool) { return name, !strings.HasSuffix(name, "_FILE") })
-	if m.config.User != "DLM_MYSQL_USER" || m.password() != "DLM_MYSQL_PASSWORD" {
-		t.Errorf("from the environment: %s:%s", m.config.User, m.password())
+	if m.Config.User != "DLM_MYSQL_USER" || m.Password() != "DLM_MYSQL_PASSWORD" {
+		t.Errorf("from the environment: %s:%s", m.Config.User, m.Password())
 	}
 }
 
 func TestURLParameters(t *testing.T) {
 	m := parse(t, "mysql://h/db?table=a.b&prefix=p&liveness_window=1s&poll_interval=2s&clock_skew=3s&server_clock=false&"+
 		"allow_multi_primary=true&pool_max_conns=4&create_schema=true&timeout=5s&time_zone=%27%2B01:00%27&AUTOCOMMIT=0&LOCK_WAIT_TIMEOUT=9", noEnv)
-	got := fmt.Sprint(m.opts, m.poolSize, m.create, m.config.Timeout, m.config.Params)
+	got := fmt.Sprint(m.opts, m.PoolSize, m.create, m.Config.Timeout, m.Config.Params)
 	if want := "{a.b p 1s 2s 3s true true 0} 4 true 5s map[autocommit:1 innodb_lock_wait_timeout:5 lock_wait_timeout:9 time_zone:'+01:00']"; got != want {
 		t.Errorf("%s, want %s", got, want)
 	}
@@ -67,11 +67,11 @@ func TestURLParameters(t *testing.T) {
 	} {
 		m, got := parse(t, "mysql://h/db?"+params, noEnv), "verified"
 		switch {
-		case m.tls == nil:
+		case m.TLS == nil:
 			got = "plain"
-		case m.config.AllowFallbackToPlaintext:
+		case m.Config.AllowFallbackToPlaintext:
 			got = "optional"
-		case m.tls().InsecureSkipVerify:
+		case m.TLS().InsecureSkipVerify:
 			got = "unverified"
 		}
 		if got != want {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/go-dlm/dlm/backends/mysqllock"
 	"github.com/go-dlm/dlm/cmd/dlm/internal/failure"
+	_ "github.com/go-dlm/dlm/history/mysqljournal"
 )
 
 func init() {

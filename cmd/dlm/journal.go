@@ -20,7 +20,7 @@ const (
 	envJournalFile = "DLM_JOURNAL_FILE"
 	// journalSuffix turns the path of a SQLite store into that of its journal.
 	journalSuffix = ".history"
-	journalAdvice = "set DLM_JOURNAL or --journal to a SQLite file or a postgres:// URL, wherever dlm takes locks and for dlm history"
+	journalAdvice = "set DLM_JOURNAL or --journal to a SQLite file or a postgres:// or mysql:// URL, wherever dlm takes locks and for dlm history"
 )
 
 var errJournalOff = errors.New("the journal is off")

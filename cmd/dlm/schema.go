@@ -52,7 +52,7 @@ func (a *app) schemaCommand() *cobra.Command {
            schema and prefix (PostgreSQL) or table (MySQL) select their names.
   fencing  the table dlm_fence, in which the Go guards check tokens
   journal  the tables of dlm history: at --journal or DLM_JOURNAL if that is a
-           PostgreSQL URL, and by default in a PostgreSQL store's database
+           PostgreSQL or MySQL URL, and by default in the store's database
 
 If fencing or the journal cannot be set up, that is a warning, unless --only
 names it.`,
@@ -107,10 +107,6 @@ func (a *app) schemaParts(r *schemaRequest) (*dlmurl.Store, []schemaPart, error)
 func (a *app) journalPart(store *dlmurl.Store) schemaPart {
 	part := schemaPart{name: partJournal}
 	j := a.namedJournal()
-	if j == nil && store.Name != "postgres" {
-		part.note = "none is set; to record holds, " + journalAdvice
-		return part
-	}
 	if j == nil {
 		text, source, _ := a.backendURL() // the store has been parsed from it
 		j = &journal{env: a.LookupEnv, text: text, source: source}

@@ -2,7 +2,9 @@ package cmd_test
 
 import (
 	"encoding/json"
+	"errors"
 	"net/url"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -124,6 +126,51 @@ func TestSetupPostgres(t *testing.T) {
 	}
 }
 
+// worksOnMySQL locks, fences, records and reads the history with one account.
+func worksOnMySQL(t *testing.T, dsn string) {
+	t.Helper()
+	s := journalIn(dsn)
+	token, err := strconv.ParseInt(strings.TrimSpace(s.run(t, 0, "run", "invoice", "--", "sh", "-c", "echo $DLM_TOKEN")), 10, 64)
+	if err != nil {
+		t.Fatal(err)
+	}
+	db, err := servers.OpenMySQL(dsn)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer db.Close()
+	guard, err := fence.NewSQL(fence.MySQL, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	write := func(token int64) error {
+		tx, err := db.BeginTx(t.Context(), nil)
+		if err != nil {
+			return err
+		}
+		return errors.Join(guard.Check(t.Context(), tx, "invoice", token), tx.Commit())
+	}
+	if current, stale := write(token+1), write(token); current != nil || !errors.Is(stale, fence.ErrStale) {
+		t.Errorf("the current token: %v; the stale one: %v", current, stale)
+	}
+	if out := s.run(t, 0, "history", "invoice", "--json"); !strings.Contains(out, strconv.FormatInt(token, 10)) || !strings.Contains(out, `"released"`) {
+		t.Errorf("the history lacks the release of token %d: %s", token, out)
+	}
+	doctorFinds(t, s, 0, "journal", "ok", "the latest hold started", "--fencing")
+}
+
+// daemonRecordsIn serves a store with its own URL as the journal.
+func daemonRecordsIn(t *testing.T, url string) {
+	t.Helper()
+	addr := servers.FreeAddr(t)
+	daemon := store{defaultTimeout: true}.start(t, "serve", "--listen", addr, "--store", url, "--journal", url)
+	daemon.says("recording the history")
+	store{url: "dlm://" + addr + "?timeout=30s"}.run(t, 0, "run", "served", "true")
+	eventually(t, "the daemon has recorded the hold", func() bool {
+		return strings.Contains(journalIn(url).run(t, 0, "history", "--json"), `"served"`)
+	})
+}
+
 func TestSetupMySQL(t *testing.T) {
 	t.Parallel()
 	for name, start := range map[string]func(servers.TB, ...string) *servers.MySQL{"MySQL": servers.StartMySQL, "MariaDB": servers.StartMariaDB} {
@@ -139,8 +186,13 @@ func TestSetupMySQL(t *testing.T) {
 			doctorFinds(t, worker, 78, "fencing", "critical", "not found", "--fencing")
 			worker.fails(t, 0, "warning: fencing: not set up", "schema", "apply")
 
-			admin.fails(t, 0, "journal: none is set", "schema", "apply", "--grant", "worker")
-			doctorFinds(t, worker, 0, "fencing", "ok", "", "--fencing")
+			doctorFinds(t, journalIn(admin.url), 0, "journal", "unknown", "does not exist yet")
+			doctorFinds(t, journalIn(worker.url), 0, "journal", "warning", "dlm schema apply --grant")
+			worker.fails(t, 69, "journal: not set up", "schema", "apply", "--only", "journal")
+
+			admin.fails(t, 0, "journal: ready", "schema", "apply", "--grant", "worker")
+			worksOnMySQL(t, worker.url)
+			daemonRecordsIn(t, worker.url)
 			worker.fails(t, 0, "fencing: ready", "schema", "apply")
 
 			for _, change := range []string{"ENGINE = MyISAM", "DROP PRIMARY KEY", "MODIFY resource VARCHAR(200)", "DROP token"} {
@@ -149,6 +201,17 @@ func TestSetupMySQL(t *testing.T) {
 				server.MustDo("USE shop; DROP TABLE dlm_fence;" + admin.run(t, 0, "schema", "print", "--grant", "worker"))
 			}
 			doctorFinds(t, worker, 0, "fencing", "ok", "", "--fencing")
+
+			// The administrator's account sets up a journal that has the worker's URL.
+			named := worker.url + "?table=audit"
+			admin.run(t, 0, "schema", "apply", "--only", "journal", "--grant", "worker", "--journal", named)
+			doctorFinds(t, worker, 0, "journal", "ok", "no hold is recorded", "--journal", named)
+			server.MustDo("REVOKE INSERT ON shop.audit_history_writers FROM worker")
+			doctorFinds(t, worker, 0, "journal", "warning", "denied", "--journal", named)
+
+			script := admin.run(t, 0, "schema", "print", "--grant", "worker")
+			server.MustDo("USE test;" + script + script)
+			worksOnMySQL(t, "worker@tcp("+server.Addr()+")/test")
 
 			journal := servers.StartPostgres(t, nil).URL("postgres")
 			admin.run(t, 0, "schema", "apply", "--grant", "worker", "--journal", journal)

@@ -1,4 +1,4 @@
-// Package history_test runs one table of tests on the SQLite and PostgreSQL journals.
+// Package history_test runs one table of tests on the SQLite, PostgreSQL and MySQL journals.
 package history_test
 
 import (
@@ -65,14 +65,14 @@ func onBothJournals(t *testing.T, tests map[string]func(*site)) {
 	})
 }
 
-func TestJournal(t *testing.T) {
-	onBothJournals(t, map[string]func(*site){
-		"merge": testMerge, "queries": testQueries, "paging": testPaging, "presumed": testPresumed, "gaps": testGaps,
-		"abandon": testAbandon, "age": testRetentionByAge, "size": testRetentionBySize, "format": testFormat, "first use": testFirstUse,
-		"client suffix": testClientSuffix, "silent holder": testSilentHolder, "replaced": testReplaced,
-		"other client": testOtherClient, "stopped writer": testStoppedWriter, "many gaps": testManyGaps,
-	})
+var journalTests = map[string]func(*site){
+	"merge": testMerge, "queries": testQueries, "paging": testPaging, "presumed": testPresumed, "gaps": testGaps,
+	"abandon": testAbandon, "age": testRetentionByAge, "size": testRetentionBySize, "format": testFormat, "first use": testFirstUse,
+	"client suffix": testClientSuffix, "silent holder": testSilentHolder, "replaced": testReplaced,
+	"other client": testOtherClient, "stopped writer": testStoppedWriter, "many gaps": testManyGaps,
 }
+
+func TestJournal(t *testing.T) { onBothJournals(t, journalTests) }
 
 func check(t testing.TB, err error) {
 	t.Helper()

@@ -41,6 +41,7 @@ import (
 	_ "github.com/go-dlm/dlm/fence/redisfence"
 	_ "github.com/go-dlm/dlm/gocronlock"
 	_ "github.com/go-dlm/dlm/history"
+	_ "github.com/go-dlm/dlm/history/mysqljournal"
 	_ "github.com/go-dlm/dlm/history/pgjournal"
 	_ "github.com/go-dlm/dlm/history/sqlitejournal"
 	_ "github.com/go-dlm/dlm/locktest"

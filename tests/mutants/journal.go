@@ -1,6 +1,6 @@
 package main
 
-// journalMutants are bugs in the SQL that both journals share. Their tests use SQLite.
+// journalMutants are bugs in the SQL that all journals share. Their tests use SQLite.
 var journalMutants = []mutant{
 	{
 		name: "journal/amendment-of-another-client-applies",

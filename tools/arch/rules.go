@@ -18,7 +18,7 @@ var storeClients = []struct {
 	{"github.com/redis/go-redis", []string{"backends/redislock", "fence/redisfence", "internal/redisclient"}},
 	{"go.etcd.io/etcd", []string{"backends/etcdlock"}},
 	{"github.com/jackc/pgx", []string{"backends/pglock", "fence/pgxfence", "history/pgjournal", "internal/pgurl"}},
-	{"github.com/go-sql-driver/mysql", []string{"backends/mysqllock"}},
+	{"github.com/go-sql-driver/mysql", []string{"backends/mysqllock", "history/mysqljournal", "internal/mysqlurl"}},
 	{"github.com/go-zookeeper/zk", []string{"backends/zklock"}},
 	{"github.com/hashicorp/consul", []string{"backends/consullock"}},
 	{"k8s.io", []string{"backends/kubelock/kubeurl"}},

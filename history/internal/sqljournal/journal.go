@@ -1,4 +1,4 @@
-// Package sqljournal implements history.Journal once for SQLite and PostgreSQL.
+// Package sqljournal implements history.Journal once for SQLite, PostgreSQL and MySQL.
 //
 // Times are stored as Unix microseconds, and users' text as bytes.
 package sqljournal
@@ -71,6 +71,8 @@ type Dialect struct {
 	Contains string
 	// UseIndex is the format of a hint to use an index, or empty.
 	UseIndex string
+	// MySQL selects that database's forms of an upsert, a cast and a partial index.
+	MySQL bool
 }
 
 // Journal implements history.Journal.
@@ -89,7 +91,7 @@ type Journal struct {
 
 // New returns a journal in a database. Closing the journal closes db.
 func New(db DB, dialect *Dialect, retention Retention) *Journal {
-	pairs := []string{"{bytes}", dialect.Bytes, "{max}", dialect.Max, "{min}", dialect.Min, "{durable}", "CAST('" + durablePrefix + "' AS " + dialect.Bytes + ")"}
+	pairs := []string{"{bytes}", dialect.Bytes, "{max}", dialect.Max, "{min}", dialect.Min, "{durable}", dialect.bytesOf(durablePrefix)}
 	for _, table := range Tables {
 		pairs = append(pairs, "{"+table+"}", dialect.Table(table))
 	}
@@ -97,7 +99,7 @@ func New(db DB, dialect *Dialect, retention Retention) *Journal {
 		pairs = append(pairs, "{"+index+"}", dialect.Index(index))
 	}
 	j := &Journal{db: db, dialect: dialect, names: strings.NewReplacer(pairs...), retention: retention}
-	j.upsert = j.names.Replace(upsertSQL())
+	j.upsert = j.names.Replace(dialect.mergeSQL())
 	return j
 }
 

@@ -35,8 +35,10 @@ const (
 // ofEnd takes the earliest end that was seen, or else the latest estimate.
 var ofEnd = ofState + fmt.Sprintf("CASE WHEN old.state >= %d THEN {min}(excluded.@, old.@) ELSE {max}(excluded.@, old.@) END END", stateSeen)
 
+type column struct{ name, kind, merge string }
+
 // columns are those of the table holds, in the order of rowOf.
-var columns = []struct{ name, kind, merge string }{
+var columns = []column{
 	{"lock_key", "{bytes}", identity},
 	{"token", "bigint", identity},
 	{"owner", "{bytes}", identity},
@@ -67,17 +69,30 @@ var columns = []struct{ name, kind, merge string }{
 // must not change the hold of another, whichever of the two is written first.
 const otherClient = "length(h.owner_suffix) > 0 AND length(excluded.owner_suffix) > 0 AND h.owner_suffix <> excluded.owner_suffix"
 
-func upsertSQL() string {
-	var names, values, merges []string
+// merged returns the column's value after a merge. The stored row is h.
+func (c column) merged() string {
+	merge := fmt.Sprintf("CASE WHEN old.state = %d AND %s THEN excluded.@ ELSE %s END", stateAmendment, otherClient, c.merge)
+	return strings.ReplaceAll(strings.ReplaceAll(merge, "old.", "h."), "@", c.name)
+}
+
+// insertSQL is an upsert of a hold, up to its assignments.
+func insertSQL() string {
+	var names, values []string
 	for i, c := range columns {
 		names, values = append(names, c.name), append(values, fmt.Sprintf("$%d", i+1))
-		if c.merge != identity {
-			merge := fmt.Sprintf("@ = CASE WHEN old.state = %d AND %s THEN excluded.@ ELSE %s END", stateAmendment, otherClient, c.merge)
-			merges = append(merges, strings.ReplaceAll(strings.ReplaceAll(merge, "old.", "h."), "@", c.name))
-		}
 	}
 	return "INSERT INTO {holds} AS h (" + strings.Join(names, ", ") + ") VALUES (" + strings.Join(values, ", ") + ") " +
-		"ON CONFLICT (lock_key, token, owner) DO UPDATE SET " + strings.Join(merges, ", ") +
+		"ON CONFLICT (lock_key, token, owner) DO UPDATE SET "
+}
+
+func upsertSQL() string {
+	var merges []string
+	for _, c := range columns {
+		if c.merge != identity {
+			merges = append(merges, c.name+" = "+c.merged())
+		}
+	}
+	return insertSQL() + strings.Join(merges, ", ") +
 		fmt.Sprintf(" WHERE NOT (excluded.state = %d AND %s)", stateAmendment, otherClient)
 }
 

@@ -208,7 +208,7 @@ func (s *selection) spanSQL(span int, index string, common []string) string {
 	if s.q.Lost && span == spanOpen {
 		filters = append(filters, lapsed+" > 0 AND planned = 0 AND (ttl > 0 OR detached = 1)")
 	} else if s.q.Lost {
-		filters = append(filters, lostSQL)
+		filters = append(filters, s.j.dialect.isLost())
 	}
 	return "SELECT " + holdColumns + lapsed + " AS lapsed FROM " + from + " WHERE " + strings.Join(filters, " AND ") + latestFirst
 }

@@ -78,6 +78,46 @@ func (j *Journal) Schema() []Statement { return j.SchemaWith(fmt.Sprint(rand.Int
 
 // SchemaWith is Schema with an SQL expression for the journal's random number.
 func (j *Journal) SchemaWith(number string) []Statement {
+	if j.dialect.MySQL {
+		return j.mysqlSchema(number)
+	}
+	return []Statement{
+		j.sql("CREATE TABLE " + metaTable),
+		j.sql(insertMetaSQL(number)),
+		j.sql("CREATE TABLE {holds} (" + holdsDefinition() + ")"),
+		j.sql("CREATE INDEX {by_time} ON {holds} (" + timeColumns + ")"),
+		j.sql("CREATE INDEX {by_key} ON {holds} (" + keyColumns + ")"),
+		j.sql("CREATE INDEX {by_loss} ON {holds} (" + timeColumns + ") WHERE " + lostSQL),
+		j.sql("CREATE TABLE " + writersTable),
+		j.sql("CREATE TABLE " + runsTable),
+		j.sql("CREATE TABLE " + gapsTable),
+	}
+}
+
+// The columns of the indexes.
+const (
+	timeColumns = "span, started, token, lock_key"
+	keyColumns  = "lock_key, span, started, token"
+)
+
+// The definitions of the other tables.
+const (
+	metaTable = `{meta} (id integer PRIMARY KEY CHECK (id = 1), version bigint NOT NULL, since bigint NOT NULL,
+			pruned bigint NOT NULL, excess bigint NOT NULL, max_age bigint NOT NULL, max_size bigint NOT NULL, number bigint NOT NULL)`
+	writersTable = `{writers} (writer {bytes} NOT NULL PRIMARY KEY, seen bigint NOT NULL, beat bigint NOT NULL,
+			log_index bigint NOT NULL, log_time bigint NOT NULL)`
+	runsTable = `{runs} (writer {bytes} NOT NULL, started bigint NOT NULL, ended bigint NOT NULL, live_until bigint NOT NULL,
+			PRIMARY KEY (writer, started))`
+	gapsTable = `{gaps} (writer {bytes} NOT NULL, number bigint NOT NULL, kind {bytes} NOT NULL, started bigint NOT NULL,
+			ended bigint NOT NULL, holds bigint NOT NULL, PRIMARY KEY (writer, number))`
+)
+
+func insertMetaSQL(number string) string {
+	return fmt.Sprintf("INSERT INTO {meta} VALUES (1, %d, 0, 0, 0, 0, 0, %s)", Version, number)
+}
+
+// holdsDefinition returns the columns and the primary key of the table holds.
+func holdsDefinition() string {
 	var span strings.Builder
 	fmt.Fprintf(&span, "CASE WHEN state = %d THEN %d WHEN state = %d THEN %d", stateAmendment, spanAmendment, stateHeld, spanOpen)
 	for class, limit := range spanLimits {
@@ -89,20 +129,5 @@ func (j *Journal) SchemaWith(number string) []Statement {
 	for _, c := range columns {
 		fmt.Fprintf(&holds, "%s %s NOT NULL, ", c.name, c.kind)
 	}
-	return []Statement{
-		j.sql(`CREATE TABLE {meta} (id integer PRIMARY KEY CHECK (id = 1), version bigint NOT NULL, since bigint NOT NULL,
-			pruned bigint NOT NULL, excess bigint NOT NULL, max_age bigint NOT NULL, max_size bigint NOT NULL, number bigint NOT NULL)`),
-		j.sql(fmt.Sprintf("INSERT INTO {meta} VALUES (1, %d, 0, 0, 0, 0, 0, %s)", Version, number)),
-		j.sql("CREATE TABLE {holds} (" + holds.String() + "span integer GENERATED ALWAYS AS (" + span.String() + ") STORED, " +
-			"PRIMARY KEY (lock_key, token, owner))"),
-		j.sql("CREATE INDEX {by_time} ON {holds} (span, started, token, lock_key)"),
-		j.sql("CREATE INDEX {by_key} ON {holds} (lock_key, span, started, token)"),
-		j.sql("CREATE INDEX {by_loss} ON {holds} (span, started, token, lock_key) WHERE " + lostSQL),
-		j.sql(`CREATE TABLE {writers} (writer {bytes} NOT NULL PRIMARY KEY, seen bigint NOT NULL, beat bigint NOT NULL,
-			log_index bigint NOT NULL, log_time bigint NOT NULL)`),
-		j.sql(`CREATE TABLE {runs} (writer {bytes} NOT NULL, started bigint NOT NULL, ended bigint NOT NULL, live_until bigint NOT NULL,
-			PRIMARY KEY (writer, started))`),
-		j.sql(`CREATE TABLE {gaps} (writer {bytes} NOT NULL, number bigint NOT NULL, kind {bytes} NOT NULL, started bigint NOT NULL,
-			ended bigint NOT NULL, holds bigint NOT NULL, PRIMARY KEY (writer, number))`),
-	}
+	return holds.String() + "span integer GENERATED ALWAYS AS (" + span.String() + ") STORED, PRIMARY KEY (lock_key, token, owner)"
 }

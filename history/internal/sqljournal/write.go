@@ -68,19 +68,19 @@ func (j *Journal) Write(ctx context.Context, b *history.Batch) (err error) {
 		j.unmeasured += rowSize(len(h.Key), len(h.Owner))
 	}
 	if !b.Heartbeat.IsZero() || b.Position != nil {
-		list = append(list, j.sql(`INSERT INTO {writers} VALUES ($1, $2, $3, 0, 0)
+		list = append(list, j.upsertOf(`INSERT INTO {writers} VALUES ($1, $2, $3, 0, 0)
 			ON CONFLICT (writer) DO UPDATE SET seen = excluded.seen, beat = excluded.beat`, writer, micros(b.Heartbeat), micros(now)))
 	}
 	if p := b.Position; p != nil {
 		list = append(list, j.sql("UPDATE {writers} SET log_index = $1, log_time = $2 WHERE writer = $3", int64(p.Index), micros(p.Time), writer))
 	}
 	for _, run := range b.Runs {
-		list = append(list, j.sql(`INSERT INTO {runs} VALUES ($1, $2, $3, $4)
+		list = append(list, j.upsertOf(`INSERT INTO {runs} VALUES ($1, $2, $3, $4)
 			ON CONFLICT (writer, started) DO UPDATE SET ended = excluded.ended, live_until = excluded.live_until`,
 			writer, micros(run.From), micros(run.To), flag(run.Live)*micros(now.Add(liveTime))))
 	}
 	for number, g := range b.Gaps {
-		list = append(list, j.sql(`INSERT INTO {gaps} VALUES ($1, $2, $3, $4, $5, $6)
+		list = append(list, j.upsertOf(`INSERT INTO {gaps} VALUES ($1, $2, $3, $4, $5, $6)
 			ON CONFLICT (writer, number) DO UPDATE SET started = excluded.started, ended = excluded.ended, holds = excluded.holds`,
 			writer, number, text(string(g.Kind)), micros(g.From), micros(g.To), g.Holds))
 	}
@@ -98,7 +98,7 @@ func (j *Journal) noteRefusal(ctx context.Context, b *history.Batch, now time.Ti
 	if len(b.Holds) == 0 {
 		return nil
 	}
-	note := j.sql(`INSERT INTO {gaps} AS g VALUES ($1, $2, $3, $4, $5, 0)
+	note := j.upsertOf(`INSERT INTO {gaps} AS g VALUES ($1, $2, $3, $4, $5, 0)
 		ON CONFLICT (writer, number) DO UPDATE SET started = {min}(g.started, excluded.started), ended = {max}(g.ended, excluded.ended)`,
 		writerID(history.Writer{Name: "refused"}), now.Truncate(time.Hour).Unix(), text(string(history.GapDropped)),
 		micros(cmp.Or(b.Since, now)), micros(now))
