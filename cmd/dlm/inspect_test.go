@@ -381,6 +381,8 @@ func TestUsage(t *testing.T) {
 		{run("--slots", "-1"), "", "--slots is -1"},
 		{run("--slots", "2", "--shared"), "", "cannot be combined"},
 		{run("--resize"), "", "--resize needs --slots"},
+		{run("--resize", "--slots", "3", "-n"), "", "add --wait TIME"},
+		{run("--resize", "--slots", "3", "--min-hold", "2s"), "", "add --wait TIME"},
 		{run("--resize", "--slots", "2", "--no-wait"), "", "--no-wait"},
 		{run("--grace", "0"), "", "--grace is 0s"},
 		{run("--grace", "16s"), "", "at most 15s"},

@@ -82,8 +82,10 @@ func (o *lockOptions) resolve(a *app) error {
 		return usageError("--slots is %d, must be between 1 and %d", slots, maxSlots)
 	case o.acq.Shared && (slots > 1 || o.exclusive):
 		return usageError("--shared cannot be combined with --slots or --exclusive")
-	case o.acq.Resize && (!o.flags.Changed("slots") || o.acq.NoWait || o.acq.Shared):
-		return usageError("--resize needs --slots, and cannot be combined with --no-wait or --shared")
+	case o.acq.Resize && (!o.flags.Changed("slots") || o.acq.Shared):
+		return usageError("--resize needs --slots, and cannot be combined with --shared")
+	case o.acq.Resize && o.acq.NoWait:
+		return usageError("--resize may have to wait; add --wait TIME, and leave out --no-wait")
 	case o.conflictCode < 0 || o.conflictCode > 255:
 		return usageError("--conflict-exit-code is %d, must be between 0 and 255", o.conflictCode)
 	}

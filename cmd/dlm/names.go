@@ -2,6 +2,7 @@ package main
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -14,7 +15,12 @@ var (
 	// missingPart matches what "deploy-$ENV" or "app:$TENANT:sync" becomes if the variable is empty.
 	missingPart = regexp.MustCompile(`^[:@]|[-_:@/=]$|::|[^:]//`)
 	// foreignList matches a list or a range that --any would take for one item.
-	foreignList = regexp.MustCompile(`[\s\pZ;|]|^\{?\d{1,3}(-|\.\.)\d{1,3}\}?$|\{\w+\.\.\w+\}`)
+	foreignList = regexp.MustCompile(`[\s\pZ;|]|^\{?\d{1,3}(-|\.\.)\d{1,3}\}?$`)
+	// foreignItem matches an item that still has its quotes, or a range in brackets as in gpu[0-3].
+	foreignItem = regexp.MustCompile(`^["']|["']$|\[\d+-\d+\]|\{\w+\.\.\w+\}`)
+	// numberRange and plainNumber match the two kinds of element in a list such as 0-3,6.
+	numberRange = regexp.MustCompile(`^\d{1,3}-\d{1,3}$`)
+	plainNumber = regexp.MustCompile(`^\d+$`)
 	// openBracket matches the first item of a JSON array, or of braces that no shell has expanded.
 	openBracket = regexp.MustCompile(`[\[{][^\]}]*$`)
 )
@@ -96,7 +102,11 @@ func checkItems(items []string) error {
 	if len(items) == 1 && foreignList.MatchString(items[0]) {
 		return usageError("--any has only the item %q, which looks like a list; %s", items[0], advice)
 	}
+	hasNumber := slices.ContainsFunc(items, plainNumber.MatchString)
 	for _, item := range items {
+		if foreignItem.MatchString(item) || hasNumber && numberRange.MatchString(item) {
+			return usageError("--any has the item %q, but it expands no ranges and removes no quotes; %s", item, advice)
+		}
 		if setting.CheckName(item) != nil || strings.ContainsFunc(item, unicode.IsControl) || openBracket.MatchString(item) {
 			return usageError("--any has the item %q, with an unclosed bracket or a control character; %s", item, advice)
 		}

@@ -59,7 +59,10 @@ func TestItemLists(t *testing.T) {
 			t.Errorf("%q: got %q", list, items)
 		}
 	}
-	for _, list := range []string{"0 1 2", "0\t1", "0;1", "0-3", "0..3", "{0..3}", "gpu{0..3}", "{0,1}", `["a","b"]`, "a\tx,b\ty", "$GPUS", "$(GPUS)"} {
+	for _, list := range []string{
+		"0 1 2", "0\t1", "0;1", "0-3", "0..3", "{0..3}", "gpu{0..3}", "{0,1}", `["a","b"]`, "a\tx,b\ty", "$GPUS", "$(GPUS)",
+		"0-3,6", "gpu[0-3]", "cpu,gpu{0..3}", `"a","b"`, "'a,b'",
+	} {
 		if items, err := parseItems([]string{list}, false); err == nil {
 			t.Errorf("%q: got %q", list, items)
 		}

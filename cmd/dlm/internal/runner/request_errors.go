@@ -20,8 +20,12 @@ func (r *request) explainTake(ctx context.Context, err error) error {
 	held, isHeld := errors.AsType[*dlm.LockConflictError](err)
 	switch {
 	case mismatch && !r.want.Options.Resize:
-		return failure.Errorf(failure.Usage, "%s is in use with --slots %d, not %d; all users of a key must agree, or add --resize to change it",
-			display.Quote(r.key), limit.Have, limit.Want)
+		remedy := "add --resize"
+		if r.want.Options.NoWait {
+			remedy = "use --resize --wait TIME"
+		}
+		return failure.Errorf(failure.Usage, "%s is in use with --slots %d, not %d; all users of a key must agree, or %s to change it",
+			display.Quote(r.key), limit.Have, limit.Want, remedy)
 	case mismatch && !isHeld:
 		held = &dlm.LockConflictError{Reason: resizeReason(limit.Have)}
 	case !isHeld:
