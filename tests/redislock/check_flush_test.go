@@ -45,7 +45,8 @@ func TestCheckAdvisesSeparateDatabase(t *testing.T) {
 
 	s.MustDo("FLUSHDB")
 	expect(0, driver.SeverityWarning, "FLUSHDB has run")
-	expect(1, driver.SeverityWarning, "FLUSHDB has run") // nothing shows which database it was
+	s.MustDo("EVAL", "redis.call('SELECT', 1) redis.call('SET', 'dlm:{1}', '')", "0")
+	expect(1, driver.SeverityWarning, "uses or flushes database 1") // no other database is in use
 	s.MustDo("SET", "cache:page", "")
 	expect(1, driver.SeverityUnknown, "nothing flushes database 1")
 

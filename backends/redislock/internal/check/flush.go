@@ -29,6 +29,9 @@ func (c *Checker) flushes(ctx context.Context) {
 	all, one := c.calls("flushall"), c.calls("flushdb")
 	shared, known := c.hasOtherKeys(ctx)
 	separate := "give locks a database of their own on all clients, such as /1 at the end of the URL, or a server of their own"
+	if c.options.DB != 0 {
+		separate = fmt.Sprintf("make sure that no other program uses or flushes database %d, or give locks a server of their own", c.options.DB)
+	}
 	if c.inCluster {
 		separate = "a cluster has only one database, so give locks a cluster or a server of their own"
 	}
@@ -41,9 +44,9 @@ func (c *Checker) flushes(ctx context.Context) {
 			"give locks a server of their own, or deny the command to other programs (ACL SETUSER NAME -flushall)"+reset)
 	}
 	switch {
-	// The server does not count calls by database. If the locks have one of their own, another
-	// was probably flushed. On an empty server, nothing shows that another is in use.
-	case one > 0 && c.options.DB != 0 && known && !shared && c.hasAnyKeys():
+	// The server does not count calls by database. If the locks have one of their own and
+	// another is in use, that one was probably flushed.
+	case one > 0 && c.options.DB != 0 && known && !shared && c.usesOtherDatabase():
 		c.add(checkFlush, driver.SeverityUnknown, history("FLUSHDB", one)+", in a database that it does not record; "+
 			"that of the locks has no other keys", fmt.Sprintf("make sure that nothing flushes database %d", c.options.DB))
 	case one > 0:
@@ -64,10 +67,10 @@ func (c *Checker) calls(command string) (n int) {
 	return n
 }
 
-// hasAnyKeys reports whether any database of the server has a key.
-func (c *Checker) hasAnyKeys() bool {
+// usesOtherDatabase reports whether a database other than the locks' has a key.
+func (c *Checker) usesOtherDatabase() bool {
 	for name := range c.Info {
-		if databaseField.MatchString(name) {
+		if databaseField.MatchString(name) && name != fmt.Sprint("db", c.options.DB) {
 			return true
 		}
 	}
