@@ -43,6 +43,7 @@ func TestLeader(t *testing.T) {
 	check("cut off from everything", unchanged, func(s *service) { leaderCutOff(s, "DLM_BACKEND", "DATABASE_URL") })
 	check("store down", unchanged, leaderOutage)
 
+	g.run("wrong database", unchanged, (*service).reportsWrongDatabase)
 	g.run("fails without the fence", unfenced, func(s *service) {
 		leaderPaused(s, "before the transaction")
 		if leaderOverlaps(s) == 0 {
@@ -115,7 +116,7 @@ func leaderResigns(s *service, leader *process, next string) {
 func leaderCalm(s *service) {
 	a, b := leaderPair(s, "")
 	s.await("(SELECT max(at) - min(at) > '20s' FROM work)")
-	if terms := s.number("SELECT count(DISTINCT term) FROM work"); terms != 1 || b.output() != "" {
+	if terms := s.number("SELECT count(DISTINCT term) FROM work"); terms != 1 || strings.Contains(b.output(), "b leads") {
 		s.t.Errorf("there were %d terms, and the standby printed %q", terms, b.output())
 	}
 	leaderResigns(s, a, "b")

@@ -48,6 +48,7 @@ func TestPartitions(t *testing.T) {
 	check("cut off from everything", unchanged, func(s *service) { partitionsCutOff(s, "DLM_BACKEND", "DATABASE_URL") })
 	check("store down", unchanged, partitionsOutage)
 
+	g.run("wrong database", unchanged, (*service).reportsWrongDatabase)
 	for protection, program := range map[string]string{"fence": unfenced, "lock": unlocked} {
 		g.run("fails without the "+protection, program, func(s *service) {
 			s.query(partitionAudit)

@@ -47,6 +47,8 @@ type paymentProvider struct {
 	conflicts atomic.Int32
 	// loseResponse breaks the connection after the next charge. decline refuses all charges.
 	loseResponse, decline atomic.Bool
+	// failWith replaces the response to the next charge, unless it is 0.
+	failWith atomic.Int32
 
 	mu      sync.Mutex
 	charges []*paymentCharge
@@ -89,6 +91,10 @@ func (p *paymentProvider) create(w http.ResponseWriter, r *http.Request) {
 		p.complete(key, charge)
 		if p.loseResponse.Swap(false) {
 			panic(http.ErrAbortHandler)
+		}
+		if status := p.failWith.Swap(0); status != 0 {
+			w.WriteHeader(int(status))
+			return
 		}
 		_ = json.NewEncoder(w).Encode(charge) // the client may be dead
 	case earlier == nil:

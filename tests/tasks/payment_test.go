@@ -190,6 +190,20 @@ func TestPayment(t *testing.T) {
 		o.succeeds(o.worker(db.Addr()))
 		o.expect(1, 1)
 	})
+	for _, status := range []int32{202, 408, 425, 429, 499, 500, 504} {
+		run(fmt.Sprint("charged, but responded ", status), page, "", func(o *paymentOrder) {
+			o.provider.failWith.Store(status)
+			o.succeeds(o.worker(db.Addr()))
+			o.expect(1, 1)
+		})
+	}
+	run("another amount", page, "", func(o *paymentOrder) {
+		db.MustDo("shop", "INSERT INTO payment_intents VALUES ('"+o.id+"', 199900, 'key')")
+		if p := o.worker(db.Addr()); p.wait() != 1 || !strings.Contains(p.output(), "199900") {
+			o.t.Error("the worker did not report the earlier amount")
+		}
+		o.expect(0, 0)
+	})
 	run("declined", page, "", func(o *paymentOrder) {
 		o.provider.decline.Store(true)
 		if p := o.worker(db.Addr()); p.wait() != 1 || !strings.Contains(p.output(), "402") {

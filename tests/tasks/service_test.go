@@ -95,6 +95,11 @@ func (s *service) start(node string, env ...string) *process {
 	return p
 }
 
+// reportsWrongDatabase requires that a node without a store does not look like one that waits.
+func (s *service) reportsWrongDatabase() {
+	s.start("a", "DLM_BACKEND="+s.pg.URL("mistyped")).awaitOutput("does not exist")
+}
+
 // proxy returns a proxy to the database, and settings that send the variables' URLs through it.
 func (s *service) proxy(variables ...string) (*servers.Proxy, []string) {
 	address, err := url.Parse(s.pg.URL(s.database))
