@@ -101,6 +101,9 @@ func (o *acquireOptions) resolve(a *app) error {
 func (a *app) acquire(ctx context.Context, opts *acquireOptions, key string) error {
 	self := background.Current()
 	if opts.renew && self == nil {
+		if err := a.refuseFallback(); err != nil {
+			return err
+		}
 		return a.repeatInBackground()
 	}
 	if !opts.renew {

@@ -64,6 +64,27 @@ func (a *app) warnOfFallback(store *dlmurl.Store, source string) {
 	}
 }
 
+// refuseFallback fails where warnOfFallback would warn. It is for a lock that CI jobs
+// share: a missing secret is an empty variable there, and nobody reads a passing job's log.
+func (a *app) refuseFallback() error {
+	if a.selectsStore() {
+		return nil
+	}
+	text, source, err := a.backendURL()
+	if err != nil {
+		return err
+	}
+	store, err := dlmurl.Parse(text, a.LookupEnv)
+	if err != nil {
+		return nil // opening the store reports it
+	}
+	if cause, _ := a.fallbackCause(store, source); cause != "" {
+		return usageError("%s, so the lock would exclude only this user on this host; "+
+			"set DLM_BACKEND to a store that all hosts share, or to sqlite:// if this is the only host", cause)
+	}
+	return nil
+}
+
 // warnOfLocalStore warns if work is to be divided among hosts, but no store was selected.
 // With --quiet it warns only once, because cron mails the output of every run.
 func (a *app) warnOfLocalStore(opts *lockOptions, store *dlmurl.Store) {

@@ -62,3 +62,18 @@ func TestEmptyOrMisspeltBackendWarnsEveryTime(t *testing.T) {
 		}
 	}
 }
+
+func TestRenewedLockRefusesAFallback(t *testing.T) {
+	t.Parallel()
+	for variable, want := range map[string]string{
+		"DLM_BACKEND=":                   "DLM_BACKEND is empty",
+		"DLM_BACKEND_URL=" + newStore(t): "DLM_BACKEND_URL is set",
+	} {
+		p := prepare(t, "", "acquire", "--max-hold", "1s", "staging")
+		p.Env = environ("HOME="+t.TempDir(), variable)
+		p.start().expect(exitUsage)
+		if msg := p.stderr.String(); !isMessage(msg, want) {
+			t.Errorf("%s: %s", variable, msg)
+		}
+	}
+}

@@ -3,6 +3,13 @@ package main
 // inputMutants are bugs in the checks that keep hosts from using different locks by accident.
 var inputMutants = []mutant{
 	{
+		name: "input/renewed-lock-falls-back",
+		file: "cmd/dlm/acquire.go",
+		old:  "a.refuseFallback(); err != nil",
+		new:  "a.refuseFallback(); err != nil && false",
+		pkg:  "./cmd/dlm", test: "^TestRenewedLockRefusesAFallback$",
+	},
+	{
 		name: "input/default-store-is-silent",
 		file: "cmd/dlm/fallback.go",
 		old:  "if errors.Is(err, fs.ErrExist) {",

@@ -68,7 +68,7 @@ func (j *job) handle(e supervise.Event) {
 		j.status, j.exited = e.Status, true
 		j.diedOfCtrlC = e.Status.Signaled() && e.Status.Signal() == syscall.SIGINT && j.interruptedAtTerminal()
 	case supervise.Leftovers:
-		j.out.Notice("the command left processes behind; stopping them before releasing the lock")
+		j.out.Notice("the command left processes behind; stopping them while the lock is held")
 	case supervise.Stuck:
 		j.out.Say("process %d cannot be killed: %v; waiting for it to end", e.Pid, e.Err)
 	case supervise.ShimDied:
