@@ -253,6 +253,8 @@ func testKilledCommit(f, replica *fixture, b driver.Backend, kill string) {
 		if !f.server.MariaDB {
 			return // the commit goes on waiting, and its row lock blocks the repeat
 		}
+		// KILL closes the connection first, so the next round could take this session for its own.
+		f.Until("the killed session has stopped waiting", func() bool { return len(waiting()) == 0 })
 	}
 }
 
