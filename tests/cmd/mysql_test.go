@@ -43,8 +43,9 @@ func TestMySQL(t *testing.T) {
 		t.Errorf("token %s follows %s", next, token)
 	}
 
-	// The driver's own log must not appear.
-	waiting, _ := worker.hold(t, "k")
+	// The driver's own log must not appear. The lock must outlast the restart, whose length
+	// depends on the machine; otherwise its loss is the right result.
+	waiting, _ := worker.hold(t, "k", "--ttl", "1h")
 	server.Restart()
 	waiting.let()
 }

@@ -170,13 +170,17 @@ func TestOldSessionsNodeIsNotOurs(t *testing.T) {
 	name := r.children("k")[0]
 	r.expire(tap)
 	r.Until("its node is gone", func() bool { return len(r.children("k")) == 0 })
+	// The server deletes an empty container at any time, so the loop makes a persistent parent.
+	parent := r.root + "/k"
+	if err := r.conn.Delete(parent, -1); err != nil && !errors.Is(err, zk.ErrNoNode) {
+		r.Fatal(err)
+	}
 	// A node with this very owner, of a session that is not ours: once with the
 	// number of the old session, once with that of the new one.
 	b2, tap2 := r.open(longSession)
 	r.Granted(b2, request("other", "x"))
 	mine := fmt.Sprintf("x1-%016x-owner-", uint64(tap2.session()))
 	for _, prefix := range []string{name[:len(name)-10], mine} {
-		parent := r.root + "/k"
 		if _, err := r.conn.Create(parent, nil, 0, zk.WorldACL(zk.PermAll)); err != nil && !errors.Is(err, zk.ErrNodeExists) {
 			r.Fatal(err)
 		}
