@@ -2,8 +2,8 @@ package cas
 
 import (
 	"fmt"
+	"math"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
@@ -13,6 +13,7 @@ import (
 	"github.com/go-dlm/dlm/internal/backend/serverclock"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 const (
@@ -20,6 +21,8 @@ const (
 	closeTimeout = time.Second
 	// gateWidth is how many new acquisitions and reads a backend works on at once.
 	gateWidth = 32
+	// longAgo precedes every time on the backend's clock.
+	longAgo = time.Duration(math.MinInt64)
 )
 
 // Backend is a [driver.Backend] on a [Store]. It is safe for concurrent use. Concurrent
@@ -35,17 +38,19 @@ type Backend struct {
 	exactTickets bool
 
 	tasks     *task.Group
-	sweeps    *task.Group // may go on during Close
+	sweeps    *task.Group // unlike tasks, these get closeTimeout to finish in Close
 	hub       events.Hub
 	tokens    tokenSource
 	gate      gate.Gate
 	reclaimer reclaimer
 	clock     serverclock.Clock
-	// readTime and writeTime are the durations of the last successful requests.
-	readTime, writeTime atomic.Int64
+	storeTime storeTime
+	responses pace.Estimate
 
-	mu       sync.Mutex
-	keys     map[string]*key
+	mu   sync.Mutex
+	keys map[string]*key
+	// obsolete has the renewal records of ended grants, until the cleanup deletes them.
+	obsolete []Record
 	cleaning bool // the goroutine that removes idle keys runs
 }
 
@@ -68,7 +73,7 @@ func New(store Store, opts Options) (*Backend, error) {
 		return nil, err
 	}
 	return &Backend{
-		store: store, opts: opts, name: storeerr.Package(opts.Name), id: newID(), start: time.Now(),
+		store: store, opts: opts, name: storeerr.Package(opts.Name), id: newID() + renewsApart, start: time.Now(),
 		life: lockrules.TicketLife(opts.LivenessWindow), tasks: task.NewGroup(), sweeps: task.NewGroup(),
 		clock:     serverclock.Clock{Backend: opts.Name, Slack: opts.ClockResolution + opts.ClockSkew},
 		reclaimer: reclaimer{turn: make(chan struct{}, 1)},

@@ -9,22 +9,23 @@ import (
 	"unicode/utf8"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/backend/intent"
 )
 
 const (
-	// maxConcurrent bounds the requests of one renewal batch or cleanup.
-	maxConcurrent = 16
-	// slowRenewal is when a renewal stops counting towards maxConcurrent. On a slow store,
-	// the last locks of a batch would otherwise expire before their turn.
-	slowRenewal = 250 * time.Millisecond
+	// defaultConcurrency is the default of Options.Concurrency, and bounds the requests of a cleanup.
+	defaultConcurrency = 16
+	// slowRequest is when a request stops counting towards Options.Concurrency. On a slow store,
+	// the last locks of a batch would otherwise expire before their turn. It cancels nothing.
+	slowRequest = 250 * time.Millisecond
 )
 
-// Acquire implements [driver.Backend]. If a crowd's writes take up a quarter of the
-// context's time, it can refuse a held key without a ticket.
+// Acquire implements [driver.Backend]. If other clients' writes take up most of the context's
+// time, it can refuse a key without a ticket. The owner's next request has the same place.
 func (b *Backend) Acquire(ctx context.Context, req driver.Request) (driver.Lease, error) {
 	var patience time.Duration
 	if deadline, ok := ctx.Deadline(); ok {
-		patience = time.Until(deadline) / 4
+		patience = time.Until(deadline) / 10 * 9
 	}
 	return b.acquire(ctx, req, patience, func(s *step, req driver.Request) (driver.Lease, error) {
 		return s.rules.Acquire(req, b.life)
@@ -44,7 +45,7 @@ func (b *Backend) acquire(
 	if !utf8.ValidString(req.Owner) {
 		return driver.Lease{}, b.name.Invalidf("owner %q is not UTF-8", req.Owner)
 	}
-	c := &call{owner: req.Owner, manager: req.Manager, enqueue: req.Enqueue, patience: patience}
+	c := &call{owner: req.Owner, manager: req.Manager, enqueue: req.Enqueue, patience: patience, ttl: req.TTL, mode: req.Mode, limit: req.Limit}
 	req.Manager, req.Party = b.id, ""
 	c.apply = func(s *step) (r result) {
 		req, own := req, s.Find(req.Key, req.Owner)
@@ -67,11 +68,12 @@ func (b *Backend) Extend(ctx context.Context, batch []driver.Renewal) {
 	for i := range batch {
 		byKey[batch[i].Lease.Key] = append(byKey[batch[i].Lease.Key], &batch[i])
 	}
-	forEach(slices.Collect(maps.Keys(byKey)), slowRenewal, func(key string) {
+	ctx = withSiblings(ctx, len(byKey))
+	forEach(slices.Collect(maps.Keys(byKey)), b.opts.Concurrency, slowRequest, func(key string) {
 		var calls []*call
 		for _, renewal := range byKey[key] {
 			lease := renewal.Lease
-			calls = append(calls, &call{owner: lease.Owner, renewal: true, granted: true, apply: func(s *step) result {
+			calls = append(calls, &call{owner: lease.Owner, token: lease.Token, ttl: lease.TTL, renewal: true, granted: true, apply: func(s *step) result {
 				return result{err: s.rules.Extend(lease)}
 			}})
 		}
@@ -103,15 +105,25 @@ func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) ([]
 	return r.removed, r.err
 }
 
-// forEach calls f for each item, up to maxConcurrent at a time. A call counts for no longer
-// than limit.
-func forEach[T any](items []T, limit time.Duration, f func(T)) {
+// withSiblings tells the adapter that this many requests are about to be made.
+func withSiblings(ctx context.Context, n int) context.Context {
+	if n < 2 {
+		return ctx
+	}
+	purpose, _ := intent.Of(ctx)
+	purpose.Siblings = n
+	return intent.With(ctx, purpose)
+}
+
+// forEach calls f for each item, up to width at a time. A call that has run for longer than
+// limit no longer counts towards width.
+func forEach[T any](items []T, width int, limit time.Duration, f func(T)) {
 	if len(items) == 1 {
 		f(items[0])
 		return
 	}
 	var running sync.WaitGroup
-	slots := make(chan struct{}, maxConcurrent)
+	slots := make(chan struct{}, width)
 	for _, item := range items {
 		slots <- struct{}{}
 		running.Go(func() {

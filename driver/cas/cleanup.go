@@ -31,16 +31,18 @@ func (b *Backend) clean() {
 }
 
 // forgetIdleKeys drops the keys that are free and have not been used for this long, and
-// returns their records. The others' views are needed to see their leases expire.
+// returns the records to delete. A held key stays, because its view times its leases.
 func (b *Backend) forgetIdleKeys(idle time.Duration) (records []Record) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	records, b.obsolete = b.obsolete, nil
 	now := b.now()
 	for name, k := range b.keys {
 		if k.writing || now-k.used < idle {
 			continue
 		}
-		if k.notify(); k.view != nil && !k.view.vacant(now) {
+		k.notify()
+		if v := k.view; v != nil && (!v.vacant(now) || now < v.seen+v.longestCover()) {
 			continue
 		}
 		delete(b.keys, name)
@@ -51,16 +53,38 @@ func (b *Backend) forgetIdleKeys(idle time.Duration) (records []Record) {
 	return records
 }
 
-// deleteRecords deletes those that are unchanged. It gives up at the first failure, leaves
-// the rest to a sweep, and reports false.
+// retireRenewals schedules the deletion of the renewal records whose grants an acknowledged
+// write has removed. A read is not enough: it could come from a server that is behind.
+// The mutex is held.
+func (k *key) retireRenewals(from, written *view) {
+	for i := range from.Grants {
+		id := from.idOf(&from.Grants[i])
+		renewal := k.renewals[id]
+		exists := renewal != nil && renewal.version != "" || !k.holds[id].writing.IsZero()
+		if exists && written.grantByID(id) == nil {
+			// A last renewal may still be in flight, so the version is unknown.
+			k.b.obsolete = append(k.b.obsolete, Record{Key: id.recordKey()})
+		}
+	}
+}
+
+// deleteRecords deletes the records that still have their versions; an empty version matches
+// any. It gives up at the first failure, leaves the rest to a sweep, and reports false.
 func (b *Backend) deleteRecords(ctx context.Context, records []Record) (complete bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	remove := func(rec Record) (err error) {
 		defer b.name.Recover(&err)
+		if rec.Version == "" {
+			latest, err := b.store.Get(ctx, rec.Key)
+			if err != nil || latest.Version == "" {
+				return err
+			}
+			rec.Version = latest.Version
+		}
 		return b.store.Delete(ctx, rec.Key, rec.Version)
 	}
-	forEach(records, sweepInterval, func(rec Record) {
+	forEach(records, defaultConcurrency, sweepInterval, func(rec Record) {
 		if ctx.Err() == nil {
 			if err := remove(rec); err != nil && !errors.Is(err, ErrConflict) {
 				cancel()
@@ -94,10 +118,13 @@ func (b *Backend) abandoned(rec Record, asOf time.Time) bool {
 	if err != nil || rec.Written.After(asOf) {
 		return false
 	}
-	if rec.Now.Before(asOf) { // also if it is unknown: asOf may be by a client's clock
+	// If the store's time is unknown, asOf may come from a client's clock. It then becomes
+	// zero, so that only empty records are deleted.
+	if rec.Now.Before(asOf) {
 		asOf = rec.Now
 	}
 	b.stamp(&s, rec.Written)
+	s.Grants = withCoversOutside(s.Grants) // a renewal record can keep a grant until its cover ends
 	if slices.ContainsFunc(s.Grants, func(e entry) bool { return b.spared(e) > 0 }) {
 		return false
 	}

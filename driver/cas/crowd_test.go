@@ -85,32 +85,6 @@ func TestDistantHolderOutlastsBusyClient(t *testing.T) {
 	}
 }
 
-// Holders that never renew must not keep everyone else paused.
-func TestPausesLeaveTimeForWaiters(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		s := newServer()
-		readers := s.open(t)
-		for i := range 30 {
-			req := request("k", fmt.Sprint(i), time.Minute)
-			req.Mode = driver.Shared
-			if _, err := readers.Acquire(t.Context(), req); err != nil {
-				t.Fatal(err)
-			}
-		}
-		time.Sleep(30 * time.Second)
-		waiter, turns := open(t, &conn{server: s, delay: 10 * time.Millisecond}, cas.Options{}), 0
-		for end := time.Now().Add(6 * time.Second); time.Now().Before(end); turns++ {
-			_, _ = enqueue(t.Context(), waiter, "writer")
-			release(t, waiter, driver.Lease{Key: "k", Owner: "writer"})
-		}
-		// Without pauses there are 150. With one after every eight writes there are 24 at most.
-		if turns < 30 {
-			t.Errorf("the waiter had %d turns", turns)
-		}
-	})
-}
-
 // They confirm their hand-overs at the same moment, and then renew together.
 func TestManyReadersKeepTheirLocks(t *testing.T) {
 	t.Parallel()
@@ -256,7 +230,7 @@ func (o overloaded) Put(ctx context.Context, version string, w cas.Write) (cas.R
 	return o.conn.Put(ctx, version, w)
 }
 
-// The waiters make a request take about as long as a planned pause.
+// The waiters make a request take about a second.
 func TestHolderOutlastsWaitersOnOverloadedStore(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -2,10 +2,12 @@ package cas
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/rand"
 	"encoding/json"
 	"time"
 
+	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
 
@@ -30,8 +32,8 @@ type state struct {
 	LastToken  int64    `json:"token,omitempty"`
 	LastTicket int64    `json:"ticket,omitempty"`
 	Block      block    `json:"block,omitzero"`
-	// Passed counts the writes that have passed an overdue renewal since the last pause.
-	Passed  int     `json:"passed,omitempty"`
+	// Renews is set in a renewal record. It is the key to which the one grant belongs.
+	Renews  string  `json:"renews,omitempty"`
 	Grants  []entry `json:"grants,omitempty"`  // by rising ID
 	Tickets []entry `json:"tickets,omitempty"` // by rising ID
 }
@@ -72,16 +74,31 @@ type entry struct {
 	Life   time.Duration `json:"life"` // see lockrules.Record
 	Span   time.Duration `json:"span"` // from its creation to the end of the timer
 	timer
-	// Unconfirmed marks a hand-over.
+	// Unconfirmed marks a hand-over that its owner has not accepted yet.
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
-	// Late is how long the call that started the timer had run by then. The holder counts
-	// from its start.
+	// Late is how long the call that started the timer had run by then. Waiters of older
+	// releases use it to tell when a renewal is due.
 	Late time.Duration `json:"late,omitempty"`
-	// PauseUntil makes waiters pause for as long as the grant has more than this time left.
-	PauseUntil time.Duration `json:"pause,omitempty"`
+	// Slack is the extra time that a ticket has been given on a slow store.
+	Slack time.Duration `json:"slack,omitempty"`
+
+	cover cover
 }
 
-// entrySize bounds the encoding of an entry, without its owner.
+func (e *entry) mode() driver.Mode {
+	if e.Shared {
+		return driver.Shared
+	}
+	return driver.Exclusive
+}
+
+// restarted reports whether the current step has started the timer, which then has no serial yet.
+func (e *entry) restarted() bool { return e.Serial == "" }
+
+func compareID(e entry, id int64) int { return cmp.Compare(e.ID, id) }
+
+// entrySize is the size of an entry's encoding, without its owner. A cover can add up to a
+// tenth, which fits into the quarter of a record that admit leaves free.
 const entrySize = 280
 
 // floor is the record [FloorKey].
@@ -106,10 +123,18 @@ func encode[T state | floor | string](value *T) []byte {
 	return bytes.TrimSpace(text.Bytes())
 }
 
+func encodeState(s state) []byte {
+	s.Grants = withCoversOutside(s.Grants)
+	return encode(&s)
+}
+
 func decodeState(name storeerr.Package, rec Record) (s state, _ error) {
 	if json.Unmarshal(rec.Data, &s) != nil || s.Format != FormatVersion || !s.valid() {
 		return s, name.Invalidf("the record of key %q is not in format %d; upgrade dlm, or delete the record if dlm did not write it",
 			rec.Key, FormatVersion)
+	}
+	for i := range s.Grants {
+		s.Grants[i].uncover(rec.Written)
 	}
 	return s, nil
 }

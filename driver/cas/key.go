@@ -33,6 +33,12 @@ type key struct {
 	lastGrant     time.Duration     // when notify first saw that token
 	stopFollowing context.CancelFunc
 	polling       <-chan struct{} // closed when the last poll has ended or is overdue; may be nil
+	// current is a time at which the record had no later version than view.
+	current     time.Duration
+	viewChanged chan struct{}      // closed by setView; nil if nobody waits for that
+	holds       map[grantID]hold   // this client's grants
+	renewals    map[grantID]*view  // the renewal records that it has read or written
+	arrivals    map[string]arrival // by owner
 
 	// These fields belong to the writer while it runs.
 	doubt string // a version that a write with an unknown outcome may yet replace
@@ -44,7 +50,13 @@ type call struct {
 	owner, manager           string
 	enqueue, renewal, forced bool
 	granted                  bool // the caller holds a lock
-	// patience is a quarter of the call's time if it may be refused without a ticket, or 0.
+	upkeep                   bool // the backend has made the call itself
+	// These describe the lease of an acquisition or a renewal. Other calls have no ttl.
+	ttl   time.Duration
+	token int64
+	mode  driver.Mode
+	limit int
+	// patience is how long an acquisition competes before it is refused without a ticket, or 0.
 	patience time.Duration
 	apply    func(*step) result
 
@@ -54,6 +66,9 @@ type call struct {
 	// repeat is set for a renewal that was made while another of the same lock was waiting.
 	repeat bool
 	sent   bool // it has been part of a write; Backend.mu guards it
+	// timer starts overtakeWriter, and returned ends it. Both are nil for most calls.
+	timer    *time.Timer
+	returned chan struct{}
 }
 
 // deliver passes on a call's first result.
@@ -87,6 +102,12 @@ func (b *Backend) do(ctx context.Context, name string, calls ...*call) []result 
 		}
 		results[i].err = err
 	}
+	for _, c := range calls {
+		if c.timer != nil {
+			c.timer.Stop()
+			close(c.returned)
+		}
+	}
 	return results
 }
 
@@ -108,22 +129,31 @@ func (b *Backend) submit(ctx context.Context, name string, calls []*call) (*key,
 	defer b.mu.Unlock()
 	k := b.ensureKey(name)
 	if !k.writing && b.now()-k.used > lingerTime {
-		k.spare = reservation{} // it was kept for a retry; others may have granted higher tokens since
+		k.spare = reservation{} // the retry that it was kept for has not come, and its tokens may be outdated
 	}
 	for _, c := range calls {
 		//lint:ignore fatcontext it is stored, not wrapped
 		c.ctx, c.made, c.done = ctx, b.now(), make(chan result, 1)
-		c.repeat = k.repeatsRenewal(c)
-		if k.attempt != nil && (k.attempt.late || c.repeat) {
-			task.Signal(k.overdue)
-		}
-		k.calls = append(k.calls, c)
-		if k.writing && (c.granted || k.view != nil && k.view.hasGrant(c.owner)) {
-			task.Signal(k.hurry)
+		if c.ttl > 0 && k.isUrgent(c) {
+			k.startRenewal(c)
+		} else {
+			k.enqueue(c)
 		}
 	}
-	k.writing = k.writing || b.tasks.Go(k.serve)
 	return k, nil
+}
+
+// enqueue passes a call to the writer. The mutex is held.
+func (k *key) enqueue(c *call) {
+	c.repeat = k.repeatsRenewal(c)
+	if k.attempt != nil && (k.attempt.late || c.repeat) {
+		task.Signal(k.overdue)
+	}
+	k.calls = append(k.calls, c)
+	if k.writing && (c.granted || k.view != nil && k.view.hasGrant(c.owner)) {
+		task.Signal(k.hurry)
+	}
+	k.writing = k.writing || k.b.tasks.Go(k.serve)
 }
 
 // ensureKey returns the key with this name, and adds it if it is new. The mutex is held.
@@ -152,10 +182,7 @@ func (k *key) isUrgent(c *call) bool {
 func (k *key) abandon(calls []*call, err error) error {
 	k.b.mu.Lock()
 	defer k.b.mu.Unlock()
-	k.remove(calls)
-	if a := k.attempt; a != nil {
-		k.markLate(a)
-	}
+	k.withdraw(calls)
 	if k.conflicts > 1 {
 		err = fmt.Errorf("%s: other clients changed key %q first, %d times: %w", k.b.name, k.name, k.conflicts, err)
 	}
@@ -163,6 +190,14 @@ func (k *key) abandon(calls []*call, err error) error {
 		return storeerr.NotApplied(err)
 	}
 	return err
+}
+
+// withdraw takes calls away from the writer. The mutex is held.
+func (k *key) withdraw(calls []*call) {
+	k.remove(calls)
+	if a := k.attempt; a != nil {
+		k.markLate(a)
+	}
 }
 
 // markLate notes that a caller has given up during an attempt. The attempt ends if the key
@@ -211,6 +246,7 @@ func (k *key) finish(a *attempt, err error) {
 		}
 	}
 	if err == nil {
+		k.forgetArrivals(a.calls)
 		k.notify()
 		for i, c := range a.calls {
 			c.deliver(a.results[i])
@@ -218,37 +254,56 @@ func (k *key) finish(a *attempt, err error) {
 	}
 }
 
-// refuseImpatient ends the requests of a failed attempt that found the key held, and cannot
-// wait this much longer for their tickets. Their managers ask again at the next poll, so a
-// crowd causes no timeouts. It reports whether any calls remain.
+// refuseImpatient ends the acquisitions of an attempt that has lost a race, if they cannot
+// wait this much longer. They get ErrHeld and not a timeout, so their managers go on waiting
+// however large the crowd is. It reports whether any calls remain.
 func (k *key) refuseImpatient(a *attempt, wait time.Duration) (more bool) {
 	k.b.mu.Lock()
 	defer k.b.mu.Unlock()
-	quarters := time.Duration(1)
-	if len(a.view.Tickets) < crowdTickets && k.conflicts < crowdConflicts {
-		quarters = 3 // the store is only slow, and a few waiters should keep their order
-	}
 	var refused []*call
 	for i, c := range a.calls {
-		held, ok := errors.AsType[*driver.HeldError](a.results[i].err)
-		if ok && c.patience > 0 && k.b.now()+wait > c.made+quarters*c.patience {
-			if held.Ticket > a.view.LastTicket { // it was not stored, so it must not pass for the head
-				held.Ticket, held.Position = 0, held.Position+1
-			}
+		if c.patience == 0 || k.b.now()+wait <= c.made+c.patience {
+			continue
+		}
+		if held := a.refusal(i); held != nil {
 			refused = append(refused, c)
-			c.deliver(a.results[i])
+			c.deliver(result{err: held})
 		}
 	}
 	k.remove(refused)
 	return len(k.calls) > 0
 }
 
-// install makes v the key's view, unless a later one arrived during its request.
+// refusal returns what to tell the i-th call if the attempt's write is given up, or nil if
+// the call must go on.
+func (a *attempt) refusal(i int) *driver.HeldError {
+	c, err := a.calls[i], a.results[i].err
+	queued := a.view.hasTicket(c.owner)
+	if held, ok := errors.AsType[*driver.HeldError](err); ok {
+		if held.Ticket != 0 && !queued {
+			// Position 1 would tell the manager that it is certain to be next.
+			held.Ticket, held.Position = 0, held.Position+1
+		}
+		return held
+	}
+	if err == nil && c.enqueue && !queued && len(a.view.Grants) > 0 && !a.view.hasGrant(c.owner) {
+		// It would have joined the other holders.
+		return &driver.HeldError{Holder: a.view.Grants[0].Owner, Token: a.view.Grants[0].ID}
+	}
+	return nil
+}
+
+// install makes the result of a read the key's view, unless a later one arrived meanwhile.
 func (k *key) install(v *view) {
 	k.b.mu.Lock()
 	defer k.b.mu.Unlock()
-	if k.view == nil || k.view.seen < v.asked || !k.view.newerThan(v) {
-		k.view = v
+	k.installLocked(v)
+}
+
+func (k *key) installLocked(v *view) {
+	if v.replaces(k.view) {
+		k.setView(v)
+		k.current = v.asked
 	}
 }
 

@@ -23,6 +23,10 @@ type Options struct {
 	// MaxRecordSize is the store's limit on [Write.Data], in bytes. A key admits no more
 	// holders or waiters at three quarters of it. It is at least 4 KiB, and defaults to 256 KiB.
 	MaxRecordSize int
+	// Concurrency is how many requests of one batch of renewals are started at once. After 250ms
+	// without a response, more follow. Raise it if the adapter combines concurrent requests.
+	// Defaults to 16.
+	Concurrency int
 	// ClockResolution is how far [Record.Written] can be rounded down. Defaults to none.
 	ClockResolution time.Duration
 	// ClockSkew is how far the clocks of the store's servers can differ. A lease that is
@@ -41,6 +45,7 @@ type Options struct {
 func (o Options) withDefaults() (_ Options, err error) {
 	name := storeerr.Package(cmp.Or(o.Name, "cas"))
 	o.PollInterval, o.MaxRecordSize = cmp.Or(o.PollInterval, 50*time.Millisecond), cmp.Or(o.MaxRecordSize, 256<<10)
+	o.Concurrency = cmp.Or(o.Concurrency, defaultConcurrency)
 	switch {
 	case o.Name == "":
 		return o, name.Invalidf("Options.Name is empty")
@@ -48,6 +53,8 @@ func (o Options) withDefaults() (_ Options, err error) {
 		return o, name.Invalidf("Options.PollInterval is %v, must be between 1ms and 1m", o.PollInterval)
 	case o.MaxRecordSize < 4<<10:
 		return o, name.Invalidf("Options.MaxRecordSize is %d, must be at least 4096", o.MaxRecordSize)
+	case o.Concurrency < 0:
+		return o, name.Invalidf("Options.Concurrency is %d, must not be negative", o.Concurrency)
 	case o.ClockResolution < 0 || o.ClockResolution > time.Hour:
 		return o, name.Invalidf("Options.ClockResolution is %v, must be between 0 and 1h", o.ClockResolution)
 	case o.ClockSkew < 0 || o.ClockSkew > time.Hour:

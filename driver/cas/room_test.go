@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -102,8 +103,8 @@ func TestStoreThatStaysFull(t *testing.T) {
 		ttl, step, took time.Duration
 		keys            []string
 	}{
-		"all held":                 {time.Minute, 0, 0, []string{"a", "b"}},
-		"all held, clock set on":   {time.Minute, time.Hour, 0, []string{"a", "b"}},
+		"all held":                 {time.Minute, 0, time.Second, []string{"a", "b"}},
+		"all held, clock set on":   {time.Minute, time.Hour, time.Second, []string{"a", "b"}},
 		"deletion is not credited": {time.Second, 0, 4 * time.Second, []string{"a"}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -123,4 +124,38 @@ func TestStoreThatStaysFull(t *testing.T) {
 			})
 		})
 	}
+}
+
+// eagerQuota counts a creation while it is in flight, and for good if it loses its race.
+type eagerQuota struct {
+	*conn
+	room *atomic.Int32
+}
+
+func (q eagerQuota) Put(ctx context.Context, version string, w cas.Write) (cas.Record, error) {
+	if version == "" && q.room.Add(-1) < 0 {
+		return cas.Record{}, &driver.RefusedError{Err: cas.ErrFull}
+	}
+	return q.conn.Put(ctx, version, w)
+}
+
+func TestRaceToCreateAKeyNeedsRoomForOne(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s, room := newServer(), new(atomic.Int32)
+		acquire(t, s.open(t), "other", "a", time.Hour)
+		room.Store(3)
+		var clients sync.WaitGroup
+		for i := range 8 {
+			b := open(t, eagerQuota{&conn{server: s, delay: 10 * time.Millisecond}, room}, cas.Options{})
+			clients.Go(func() {
+				req := request("k", fmt.Sprint(i), time.Minute)
+				req.Mode = driver.Shared
+				if _, err := b.Acquire(t.Context(), req); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		clients.Wait()
+	})
 }

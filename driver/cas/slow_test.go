@@ -125,55 +125,7 @@ func holdFor(ctx context.Context, m *dlm.Manager, d time.Duration) error {
 			return fmt.Errorf("%v after the grant, only %v were left", time.Since(lock.AcquiredAt), left)
 		}
 	}
-	// A release that hands the key over can take seven requests, and so outlast the lock. The
-	// manager then goes on in the background, and the next client shows that it succeeds.
-	if err := lock.Release(ctx); !errors.Is(err, dlm.ErrIndeterminate) {
-		return err
-	}
-	return nil
-}
-
-// On a store that crawls, a waiter's write would defeat the one that confirms a hand-over.
-func TestSlowWaiterGivesWayToHandOver(t *testing.T) {
-	t.Parallel()
-	for name, tt := range map[string]struct {
-		how      slowness
-		givesWay bool
-	}{
-		"slow writes":    {slownesses["slow writes"], true},
-		"slow responses": {slownesses["slow responses"], true},
-		"a distant one":  {slowness{response: 500 * time.Millisecond}, false},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				s := newServer()
-				holder, heir := s.open(t), open(t, newSlow(s, tt.how), cas.Options{})
-				rival := open(t, newSlow(s, tt.how), cas.Options{})
-				acquire(t, rival, "other", "rival", time.Minute) // it learns how slow the store is
-				lease := acquire(t, holder, "k", "holder", time.Minute)
-				if _, err := enqueue(t.Context(), heir, "heir"); !errors.Is(err, driver.ErrHeld) {
-					t.Fatal(err)
-				}
-				release(t, holder, lease)
-
-				_, before := s.count()
-				var joining sync.WaitGroup
-				defer joining.Wait()
-				joining.Go(func() { _, _ = enqueue(t.Context(), rival, "rival") })
-				time.Sleep(3500 * time.Millisecond)
-				if _, after := s.count(); (after == before) != tt.givesWay {
-					t.Errorf("the rival wrote %d times during the hand-over", after-before)
-				}
-				if _, err := enqueue(t.Context(), heir, "heir"); err != nil {
-					t.Errorf("the heir did not get the key: %v", err)
-				}
-				joining.Wait()
-				if info, err := holder.Inspect(t.Context(), "k"); err != nil || len(info.Waiters) != 1 {
-					t.Errorf("got %+v, %v, want the rival as a waiter", info, err)
-				}
-			})
-		})
-	}
+	return lock.Release(ctx)
 }
 
 func TestRepeatedRenewal(t *testing.T) {
@@ -185,7 +137,7 @@ func TestRepeatedRenewal(t *testing.T) {
 	}{
 		"the first counts if it is slow": {response: 12 * time.Second, want: 12 * time.Second},
 		"the second passes the first":    {drop: 1, want: 5 * time.Second},
-		"the third passes both":          {drop: 2, want: 10 * time.Second},
+		"the third passes both":          {drop: 3, want: 10 * time.Second}, // and the read that looks for a cover
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

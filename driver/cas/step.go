@@ -20,8 +20,7 @@ type step struct {
 	now   time.Duration
 	rules lockrules.Step
 
-	// entries has, by owner, the fields that the table lacks. An entry without a serial
-	// has a timer that this step started.
+	// entries has the stored form of the table's records, by owner.
 	entries map[string]entry
 	block   block
 	// newBlock is set if block has just been reserved.
@@ -29,9 +28,10 @@ type step struct {
 	// firstToken is the table's last token before any call.
 	firstToken int64
 	called     time.Duration // when the current call was made
-	size       int           // see admit
+	size       int           // of the entries in bytes, once admit has computed it
 	changed    bool          // the record must be written
-	yields     bool          // a call must give way to an overdue renewal
+	slack      time.Duration // see ticketSlack
+	arrival    int64         // the number for the current call's ticket, or 0 for the next one
 }
 
 // newStep starts a step. If spare is for this record, it replaces the record's block.
@@ -41,53 +41,63 @@ func (b *Backend) newStep(key string, v *view, spare reservation) *step {
 	s.LastToken, s.LastTicket = v.LastToken, v.LastTicket
 	if spare.fits(v) {
 		s.newBlock = true
-		s.block, s.LastToken, s.LastTicket = spare.block, spare.first-1, max(v.LastTicket, spare.first-1)
+		s.block, s.LastToken = spare.block, spare.first-1
+		if v.LastTicket == 0 { // continue above the tickets of earlier incarnations
+			s.LastTicket = s.LastToken
+		}
 	}
 	s.firstToken = s.LastToken
+	s.slack = b.ticketSlack(v)
 	for _, e := range v.Grants {
-		s.load(e, lockrules.Granted)
+		s.loadGrant(e)
 	}
 	for _, e := range v.Tickets {
-		if e.Left > 0 {
-			s.load(e, lockrules.Waiting)
-		} else {
-			s.load(e, lockrules.Lapsed)
-		}
+		s.loadTicket(e)
 	}
 	s.Expire(s.now)
 	for _, e := range v.Grants {
-		// Other clients may count a later deadline, and must not renew what we call expired.
-		if s.Find(key, e.Owner) == nil {
-			s.changed = true
-			s.noteExpiry(e)
-			if e.Unconfirmed {
-				s.callRoll()
-			}
+		if s.Find(key, e.Owner) != nil {
+			continue
+		}
+		// An expiry must be written. Another client may count a later deadline, and could
+		// otherwise renew a grant that this one has reported as expired.
+		s.changed = true
+		s.noteExpiry(e)
+		if s.entries[e.Owner].Unconfirmed {
+			s.shortenTickets()
 		}
 	}
 	return s
 }
 
-func (s *step) load(e entry, status lockrules.Status) {
-	r := &lockrules.Record{
-		Key: s.key, Owner: e.Owner, Manager: e.Client, ID: e.ID, Status: status,
-		Limit: e.Limit, TTL: e.TTL, Life: e.Life, Since: e.deadline - e.Span, Expires: e.deadline,
+// loadGrant adds a stored grant to the table. One that may have been renewed apart stays held.
+func (s *step) loadGrant(e entry) {
+	end := s.b.endOf(s.key, s.from, &e)
+	if !end.final {
+		end.at = max(end.at, s.now+1)
 	}
-	if e.Shared {
-		r.Mode = driver.Shared
-	}
-	s.Table.Insert(r)
+	e.Unconfirmed = e.Unconfirmed && !end.renewed
+	s.load(e, lockrules.Granted, end.at)
+}
+
+func (s *step) load(e entry, status lockrules.Status, expires time.Duration) {
+	s.Table.Insert(&lockrules.Record{
+		Key: s.key, Owner: e.Owner, Manager: e.Client, ID: e.ID, Status: status, Mode: e.mode(),
+		Limit: e.Limit, TTL: e.TTL, Life: e.Life, Since: e.deadline - e.Span, Expires: expires,
+	})
 	s.entries[e.Owner] = e
 }
 
-func (s *step) restart(owner string) {
-	s.entries[owner], s.changed = entry{Late: s.now - s.called}, true
+// restart gives an owner's entry a new timer, and this cover.
+func (s *step) restart(owner string, c cover) {
+	s.entries[owner] = entry{Late: s.now - s.called, cover: c}
+	s.changed = true
 }
 
 // Insert implements [lockrules.Table].
 func (s *step) Insert(r *lockrules.Record) {
 	s.Table.Insert(r)
-	s.restart(r.Owner)
+	s.restart(r.Owner, cover{})
 }
 
 // Delete implements [lockrules.Table].
@@ -100,7 +110,7 @@ func (s *step) Delete(r *lockrules.Record) {
 func (s *step) Update(r *lockrules.Record, to lockrules.Record) {
 	s.Table.Update(r, to)
 	if s.changed = true; to.Status != lockrules.Granted {
-		s.restart(r.Owner)
+		s.restart(r.Owner, cover{})
 	}
 }
 
@@ -109,8 +119,8 @@ func (s *step) Update(r *lockrules.Record, to lockrules.Record) {
 func (s *step) Renew(lease driver.Lease, expires time.Duration) bool {
 	renewed := s.Table.Renew(lease, expires)
 	if renewed {
-		s.Find(lease.Key, lease.Owner).Manager = s.b.id // no index has it
-		s.restart(lease.Owner)
+		s.Find(lease.Key, lease.Owner).Manager = s.b.id // the table does not index this field, so it can be set in place
+		s.restart(lease.Owner, s.entries[lease.Owner].cover)
 	}
 	return renewed
 }
@@ -124,17 +134,18 @@ func (s *step) ChangeLimit(key string, from, to int) {
 // notify marks hand-overs. Their owners find them in the record.
 func (s *step) notify(_ string, e driver.Event) {
 	if e.Kind == driver.EventGrant {
-		s.shorten(s.Find(s.key, e.Lease.Owner))
+		s.shortenHandOver(s.Find(s.key, e.Lease.Owner))
 		s.entries[e.Lease.Owner] = entry{Unconfirmed: true}
 	}
 }
 
-// setExpiry changes when a record ends, and restarts its timer.
-func (s *step) setExpiry(r *lockrules.Record, expires time.Duration) {
+// setExpiry changes when a ticket or a new hand-over ends, and restarts its timer.
+func (s *step) setExpiry(owner string, expires, slack time.Duration) {
+	r := s.Find(s.key, owner)
 	to := *r
 	to.Expires = expires
 	s.Table.Update(r, to)
-	s.entries[r.Owner] = entry{}
+	s.entries[owner] = entry{Slack: slack}
 }
 
 func (s *step) describe() driver.KeyInfo { return lockrules.Describe(s.key, s.Records(s.key), s.now) }
@@ -152,8 +163,9 @@ func (s *step) next() state {
 			continue
 		}
 		e.Owner, e.Client, e.ID, e.Shared, e.Limit = owner, r.Manager, r.ID, r.Mode == driver.Shared, r.Limit
-		e.TTL, e.Life, e.Span, e.deadline = r.TTL, r.Life, r.Expires-r.Since, r.Expires
-		if e.Serial == "" {
+		e.TTL, e.Life = r.TTL, r.Life
+		if e.restarted() {
+			e.Span, e.deadline = r.Expires-r.Since, r.Expires
 			e.Serial = newID()
 		}
 		if r.Status == lockrules.Granted {
@@ -168,6 +180,6 @@ func (s *step) next() state {
 	for _, t := range next.timers() {
 		t.Left = t.deadline - s.now
 	}
-	s.planPause(&next)
+	s.restartCovers(&next)
 	return next
 }

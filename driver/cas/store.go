@@ -38,7 +38,8 @@ type Store interface {
 	// [ErrConflict]. In particular, a version never matches a record that was deleted,
 	// even if the key has a record again. A creation that a limit prevents matches [ErrFull].
 	//
-	// The write must be durable when Put returns. The result's Key and Data are not read.
+	// The write must be durable when Put returns, and so must every write that a Get had
+	// returned before Put was called. The result's Key and Data are not read.
 	Put(ctx context.Context, version string, w Write) (Record, error)
 
 	// Delete removes the record that has this version, or returns an error that matches
@@ -71,7 +72,8 @@ type Record struct {
 	// Server is a name that changes when the record may have lost writes, such as that of the
 	// server in a store whose failover can lose them. A key then draws new tokens, so they
 	// keep rising by the clock. A version must not match under another name. Put may leave
-	// it empty if it is that of the last Get.
+	// it empty if it is that of the last Get. If the name differs between the records of one
+	// server, Put must leave it empty for a renewal record; see [Write.Info].
 	Server string
 }
 
@@ -83,6 +85,7 @@ type Write struct {
 	// ID is a random, nonempty string of at most 32 letters and digits. A store without
 	// versions of its own can use it as the version.
 	ID string
-	// Info describes Data, for a store that shows the holders in its own tools.
+	// Info describes Data, for a store that shows the holders in its own tools. Its Key differs
+	// from the write's in a renewal record, which belongs to one holder of that key.
 	Info driver.KeyInfo
 }

@@ -15,7 +15,7 @@ const maxToken = 1<<53 - 1
 
 // tokenSource lets the keys of one backend share a write of the floor.
 type tokenSource struct {
-	turn chan struct{} // capacity 1; holds a value during a write
+	turn chan struct{} // a mutex for reading and raising the floor; holding it is a turn
 	// overdue asks for the request of the current turn to be repeated; see send.
 	overdue chan struct{}
 
@@ -60,7 +60,7 @@ func (r *tokenRequest) takeBelow(f floor) bool {
 func (b *Backend) reserve(ctx context.Context, v *view, count int64, read *floorReading, overdue <-chan struct{}) (reservation, error) {
 	t, request := &b.tokens, &tokenRequest{above: v.LastToken, count: count + blockSize, read: *read}
 	*read = floorReading{}
-	// An old reading may precede a restore, like an old reservation.
+	// Discard an old reading: the store may have been restored from a backup since.
 	if r := request.read; r.incarnation != v.Incarnation || r.server != v.server || b.now()-r.seen > lingerTime {
 		request.read = floorReading{incarnation: v.Incarnation, server: v.server}
 	}
@@ -90,7 +90,8 @@ func (b *Backend) reserve(ctx context.Context, v *view, count int64, read *floor
 	return reservation{v.Incarnation, request.first, block{request.first + request.count - 1, v.server, life}}, nil
 }
 
-// forward passes a key's signals on to the current turn, which may be another key's.
+// forward has the floor's request repeated when a key that waits for it is overdue. The
+// request may have been sent by another key's writer.
 func (t *tokenSource) forward(overdue <-chan struct{}) (stop func()) {
 	stopped := make(chan struct{})
 	go func() {
@@ -115,10 +116,10 @@ func (t *tokenSource) unserved() []*tokenRequest {
 
 // raiseFloor serves all pending requests, or returns an error. It runs during a turn.
 func (b *Backend) raiseFloor(ctx context.Context) error {
-	// The record of a later request may be younger than the response. Only a successful
-	// write proves that the floor was still the same then.
+	// A reading is valid only for a key whose record existed before the read was sent.
+	// Requests that arrive during the read can therefore be served only by the write.
 	earlier := b.tokens.unserved()
-	rec, err := send(ctx, b, b.tokens.overdue, func(ctx context.Context) (Record, error) { return b.store.Get(ctx, FloorKey) })
+	rec, err := send(ctx, b, repeater{overdue: b.tokens.overdue}, func(ctx context.Context) (Record, error) { return b.store.Get(ctx, FloorKey) })
 	if err != nil {
 		return err
 	}
@@ -152,7 +153,7 @@ func (b *Backend) raiseFloor(ctx context.Context) error {
 	if f.header = newHeader(); sweep || now < lastSweep {
 		f.Swept = now
 	}
-	if _, err := b.writeOrMakeRoom(ctx, b.tokens.overdue, rec.Version, Write{Key: FloorKey, Data: encode(&f), ID: f.Write}); err != nil {
+	if _, err := b.writeOrMakeRoom(ctx, repeater{overdue: b.tokens.overdue}, rec.Version, Write{Key: FloorKey, Data: encode(&f), ID: f.Write}); err != nil {
 		return err
 	}
 	for i, r := range requests {
@@ -162,13 +163,4 @@ func (b *Backend) raiseFloor(ctx context.Context) error {
 		b.sweeps.Go(func() { b.sweep(time.UnixMicro(lastSweep)) })
 	}
 	return nil
-}
-
-// wallClock returns the store's time of a response. The client's clock supplies only the
-// digits that it lacks.
-func (b *Backend) wallClock(rec Record) time.Time {
-	if rec.Now.IsZero() {
-		return time.Now()
-	}
-	return rec.Now.Add(min(max(time.Since(rec.Now), 0), b.opts.ClockResolution))
 }

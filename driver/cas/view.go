@@ -32,7 +32,7 @@ func (b *Backend) read(ctx context.Context, key string, previous *view) (*view, 
 	}
 	b.observeClock(bound, rec)
 	rec.Key = key
-	b.readTime.Store(int64(b.now() - asked))
+	b.observeRead(rec, asked)
 	return b.newView(rec, asked, previous)
 }
 
@@ -124,11 +124,8 @@ func (v *view) hasTicket(owner string) bool {
 	return slices.ContainsFunc(v.Tickets, func(e entry) bool { return e.Owner == owner })
 }
 
-// otherHolders counts the clients that have a grant, except this one.
-func (v *view) otherHolders(client string) int {
-	clients := map[string]bool{client: true}
-	for _, e := range v.Grants {
-		clients[e.Client] = true
-	}
-	return len(clients) - 1
+// replaces reports whether v should replace a cached view, which may be nil. It does unless
+// a later version arrived during its request.
+func (v *view) replaces(cached *view) bool {
+	return cached == nil || cached.seen < v.asked || !cached.newerThan(v)
 }

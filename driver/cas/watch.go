@@ -9,6 +9,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/events"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // waiter is an owner that has a ticket through this backend.
@@ -18,7 +19,8 @@ type waiter struct {
 }
 
 // Listen implements [driver.Notifier]. It sends no request: each key is followed while it
-// has waiters. They get EventWake, because a skipped refresh gives no start for a lease.
+// has waiters. A hand-over is announced by EventWake, not EventGrant. A manager would count the
+// grant from the waiter's last request, but most of those requests write nothing.
 func (b *Backend) Listen(ctx context.Context, manager string, handle func(driver.Event)) error {
 	return b.hub.Listen(ctx, manager, handle)
 }
@@ -76,7 +78,7 @@ func (k *key) follow(ctx context.Context) {
 			if failures++; k.b.now()-started > k.b.life {
 				failures = 0
 			}
-			pause = task.Backoff(failures)
+			pause = pace.Retry(failures)
 			_ = k.poll(ctx)
 		} else if untilPoll <= 0 {
 			failures++
@@ -84,7 +86,7 @@ func (k *key) follow(ctx context.Context) {
 				_, untilPoll = k.place()
 				failures, pause = 0, k.pauseFor(untilPoll)
 			} else {
-				pause = task.Backoff(failures)
+				pause = pace.Retry(failures)
 			}
 		}
 		_ = task.Sleep(ctx, pause) // the loop ends with ctx
@@ -93,9 +95,9 @@ func (k *key) follow(ctx context.Context) {
 
 // pauseFor returns the sleep before a poll. It is short enough to notice that a write of
 // our own has changed our place. On a slow store, a poll that is due may have to wait seconds
-// for an attempt to end; the read time keeps that wait from spinning.
+// for an attempt to end; the response time keeps that wait from spinning.
 func (k *key) pauseFor(untilPoll time.Duration) time.Duration {
-	return min(max(untilPoll, fastestPoll, time.Duration(k.b.readTime.Load())/16), k.b.opts.PollInterval)
+	return min(max(untilPoll, fastestPoll, k.b.responses.Slowest()/16), k.b.opts.PollInterval)
 }
 
 // place returns how many clients have a ticket before our first, and the time until a poll is due.
@@ -107,7 +109,7 @@ func (k *key) place() (ahead int, untilPoll time.Duration) {
 	clients, period := make(map[string]bool), time.Duration(math.MaxInt64)
 	for _, e := range v.Tickets {
 		if e.Client == k.b.id {
-			period = e.TTL / 3 // a hand-over lasts no longer than the TTL, and can reach many at once
+			period = e.TTL / 3 // even the last reader can get a hand-over, and must confirm it within the TTL
 			break
 		}
 		if e.deadline > now {
@@ -132,15 +134,15 @@ func (k *key) pollInterval(v *view, ahead int) time.Duration {
 	k.b.mu.Lock()
 	held := v.seen - k.lastGrant
 	k.b.mu.Unlock()
-	return min(max(held/4, time.Duration(k.b.readTime.Load()), fastestPoll), k.b.opts.PollInterval)
+	return min(max(held/4, v.seen-v.asked, fastestPoll), k.b.opts.PollInterval)
 }
 
 func (k *key) watch(ctx context.Context, watcher Watcher) (err error) {
 	defer k.b.name.Recover(&err)
 	return watcher.Watch(ctx, k.name, func(rec Record) {
-		rec.Now = time.Time{} // that of the request's response is long past
+		rec.Now = time.Time{} // a watch has no response whose time would tell the record's age
 		if v, err := k.b.newView(rec, k.b.now(), k.b.cachedView(k.name)); err == nil {
-			k.observe(v)
+			k.observe(v, longAgo)
 		}
 	})
 }
@@ -154,10 +156,7 @@ func (k *key) poll(ctx context.Context) (err error) {
 	defer end()
 	ctx, cancel := context.WithTimeout(ctx, max(k.b.life, lingerTime))
 	defer cancel()
-	v, err := k.b.read(ctx, k.name, k.b.cachedView(k.name))
-	if err == nil {
-		k.observe(v)
-	}
+	_, err = k.readKey(ctx)
 	return err
 }
 
@@ -187,21 +186,28 @@ func (k *key) awaitPoll(a *attempt) {
 	}
 }
 
-// observe takes a view that may be older than the writer's.
-func (k *key) observe(v *view) {
+// observe takes a view that did not come through the writer, and may be older than the key's.
+// It was the latest version at the time current, or later. A watch cannot tell such a time.
+func (k *key) observe(v *view, current time.Duration) {
 	k.b.mu.Lock()
 	defer k.b.mu.Unlock()
 	switch {
+	case k.view == nil:
+		return
 	case v.Incarnation != k.view.Incarnation: // the tickets are gone with the record
 		for owner, w := range k.waiters {
 			k.b.hub.Send(w.manager, events.Wake(k.name, owner))
 		}
+		return
 	case v.newerThan(k.view):
-		k.view = v
+		k.setView(v)
 		k.notify()
 	case v.version == k.view.version:
 		same := *k.view
 		same.asked, same.seen = max(same.asked, v.asked), max(same.seen, v.seen)
 		k.view = &same
+	default:
+		return
 	}
+	k.current = max(k.current, current)
 }

@@ -34,8 +34,9 @@ func (p *pooled) Put(ctx context.Context, version string, w cas.Write) (cas.Reco
 	return p.conn.Put(ctx, version, w)
 }
 
+// On a slower store, a holder that renews apart sends a read and a write at once.
 func TestProcessWithOneKeyNeedsOneConnection(t *testing.T) {
-	for _, delay := range []time.Duration{time.Millisecond, 20 * time.Millisecond, 200 * time.Millisecond} {
+	for _, delay := range []time.Duration{time.Millisecond, 20 * time.Millisecond, 50 * time.Millisecond} {
 		synctest.Test(t, func(t *testing.T) {
 			s := newServer()
 			results := make(chan error)

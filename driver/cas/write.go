@@ -12,6 +12,7 @@ import (
 	"github.com/go-dlm/dlm/internal/backend/intent"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // lingerTime is how long a request stays open for a retry after its last caller has left.
@@ -36,19 +37,14 @@ type attempt struct {
 	results []result
 	writeID string
 	floor   floorReading // of a reservation that lost a race, in this attempt or the one before
-	// rivals is how many other clients have grants if a holder waits, and otherwise -1.
-	rivals int
-	pause  time.Duration
+	// unacknowledged counts the writes of earlier attempts that were applied without a response.
+	unacknowledged int
 }
 
-var (
-	// errPaused ends an attempt that must give way to an overdue renewal.
-	errPaused = errors.New("paused")
-	// errOutdated ends an attempt whose calls are no longer those to serve next.
-	errOutdated = errors.New("outdated")
-)
+// errOutdated ends an attempt whose callers have left, or that must let a holder's call go first.
+var errOutdated = errors.New("outdated")
 
-// serve is the writer.
+// serve is the writer. It makes attempts until the key has no calls left.
 func (k *key) serve() {
 	var failed *attempt
 	for losses := 0; ; {
@@ -63,13 +59,10 @@ func (k *key) serve() {
 			if a.fresh {
 				failed = nil
 			}
-		case errors.Is(err, errPaused):
-			failed = a
-			k.wait(a, a.pause+rand.N(a.pause/4+1))
 		case errors.Is(err, ErrConflict):
 			if failed = a; a.fresh {
 				losses++
-				k.wait(a, k.backoff(a, losses, k.b.now()-a.began))
+				k.backOff(a, losses)
 			}
 		default:
 			failed, losses = nil, 0
@@ -91,12 +84,14 @@ func (k *key) begin() (a *attempt, end func()) {
 		return nil, nil
 	}
 	k.clearHurry()
-	a = &attempt{calls: slices.Clone(k.calls), asked: make(map[string]time.Duration, len(k.waiters)), rivals: -1}
+	a = &attempt{calls: slices.Clone(k.calls), asked: make(map[string]time.Duration, len(k.waiters))}
 	for owner, w := range k.waiters {
 		a.asked[owner] = w.asked
 	}
 	a.urgent = slices.ContainsFunc(a.calls, k.isUrgent)
-	ctx := intent.With(context.WithoutCancel(a.calls[0].ctx), intent.Intent{Urgent: a.urgent, Deadline: lastDeadline(a.calls)})
+	purpose, _ := intent.Of(a.calls[0].ctx)
+	purpose.Urgent, purpose.Deadline = a.urgent, lastDeadline(a.calls)
+	ctx := intent.With(context.WithoutCancel(a.calls[0].ctx), purpose)
 	a.ctx, a.cancel = context.WithCancelCause(ctx)
 	stop := context.AfterFunc(b.tasks.Context(), func() {
 		a.cancel(driver.ErrClosed)
@@ -150,7 +145,7 @@ func (k *key) try(a, failed *attempt) (err error) {
 	k.awaitPoll(a)
 	a.began = k.b.now()
 	if failed != nil {
-		a.floor = failed.floor
+		a.floor, a.unacknowledged = failed.floor, failed.unacknowledged
 	}
 	v := k.b.cachedView(k.name)
 	if v == nil || failed != nil || k.b.likelyStale(v) {
@@ -158,48 +153,78 @@ func (k *key) try(a, failed *attempt) (err error) {
 			return err
 		}
 	}
-	if failed != nil && failed.writeID != "" && (failed.writeID == v.Write || slices.Contains(v.Earlier, failed.writeID)) {
-		// A proxy or client repeated the write, and reported the second result.
-		k.setCalls(a, failed.calls)
-		a.at, a.results = failed.at, failed.results
+	if failed != nil && v.includes(failed.writeID) && k.adoptResults(a, failed) {
 		return nil
 	}
 	for err == nil {
 		if !k.dropAbandoned(a) {
 			return errOutdated
 		}
+		if err := k.checkExpiries(a, v); err != nil {
+			return err
+		}
 		s := k.apply(a, v)
 		write := s.changed || v.version != "" && v.version == k.doubt
 		switch {
-		case write && s.pause() == 0 && s.missingTokens() == 0:
+		case write && s.missingTokens() == 0:
 			if !k.markSent(a) {
 				continue
 			}
 			s.prolongTickets(a.asked)
 			next := s.next()
 			a.writeID = next.Write
-			_, err = k.put(a.ctx, v, next, s.describe())
+			_, err = k.put(a, v, next, s.describe())
 			return err
 		case !a.fresh: // only a write proves that a cached view is the latest
 			v, err = k.refresh(a)
 		case !write:
 			return nil
-		case s.pause() > 0:
-			if k.narrow(a, v.yields) {
-				continue
-			}
-			a.pause = s.pause()
-			return errPaused
-		case k.narrow(a, func(c *call) bool { return !c.renewal }): // renewals wait for no tokens
+		case k.narrow(a, func(c *call) bool { return !c.renewal }): // serve the renewals first: they need no tokens
 		case v.version == "":
 			// The record must exist before its tokens are reserved. Otherwise another one
 			// could come and go in between, with higher tokens.
-			v, err = k.put(a.ctx, v, state{header: newHeader(), Incarnation: newID()}, driver.KeyInfo{Key: k.name})
+			v, err = k.put(a, v, state{header: newHeader(), Incarnation: newID()}, driver.KeyInfo{Key: k.name})
 		default:
 			k.spare, err = k.b.reserve(a.ctx, v, s.missingTokens(), &a.floor, k.overdue)
 		}
 	}
 	return err
+}
+
+// includes reports whether a write is one of the last that led to the view.
+func (v *view) includes(writeID string) bool {
+	return writeID != "" && (writeID == v.Write || slices.Contains(v.Earlier, writeID))
+}
+
+// adoptResults follows a write that seemed to conflict, but that a read shows as applied: it
+// was sent twice, and the second copy was answered. adoptResults takes over the results of its
+// calls, since a repeated release would find nothing to release. It reports whether there are any.
+//
+// It leaves out grants and renewals. A read can show a write that no replica has, and that a
+// failover would lose. Those calls are written again, until the store acknowledges them.
+func (k *key) adoptResults(a, failed *attempt) bool {
+	a.unacknowledged++
+	var calls []*call
+	var results []result
+	for i, c := range failed.calls {
+		if r := failed.results[i]; c.ttl == 0 || r.err != nil {
+			calls = append(calls, c)
+			results = append(results, r)
+		}
+	}
+	if len(calls) == 0 {
+		return false
+	}
+	k.setCalls(a, calls)
+	a.at, a.results = failed.at, results
+	return true
+}
+
+// likelyStale reports whether other clients' waiters may well have written since a view was
+// seen. A read is then cheaper than a write that fails.
+func (b *Backend) likelyStale(v *view) bool {
+	halfGap := b.slowness() * slackRoundTrips / 4 // between two refreshes, on a slow store
+	return b.now()-v.seen > b.opts.PollInterval+halfGap && slices.ContainsFunc(v.Tickets, func(e entry) bool { return e.Client != b.id })
 }
 
 // dropAbandoned removes the calls whose callers have left, and reports whether any remain.
@@ -227,19 +252,21 @@ func (k *key) markSent(a *attempt) bool {
 }
 
 func (k *key) apply(a *attempt, v *view) *step {
-	if !k.spare.fits(v) { // it would fit again after a restore
+	// Drop a reservation that others have overtaken. If the record were restored from a backup,
+	// it would fit again, and its tokens would be too low.
+	if !k.spare.fits(v) {
 		k.spare = reservation{}
 	}
 	s := k.b.newStep(k.name, v, k.spare)
 	a.view, a.at, a.results = v, s.now, make([]result, len(a.calls))
 	for i, c := range a.calls {
-		s.called, s.yields = c.made, s.yields || v.yields(c)
+		s.called, s.arrival = c.made, 0
+		if c.enqueue {
+			s.arrival = k.ticketNumber(c, s, a.fresh)
+		}
 		if a.results[i] = c.apply(s); c.enqueue {
 			a.asked[c.owner] = s.now
 		}
-	}
-	if slices.ContainsFunc(a.calls, func(c *call) bool { return c.forced || v.hasGrant(c.owner) }) {
-		a.rivals = v.otherHolders(k.b.id)
 	}
 	return s
 }
@@ -261,7 +288,7 @@ func (k *key) setCalls(a *attempt, calls []*call) {
 }
 
 func (k *key) refresh(a *attempt) (*view, error) {
-	v, err := send(a.ctx, k.b, k.overdue, func(ctx context.Context) (*view, error) {
+	v, err := send(a.ctx, k.b, repeater{overdue: k.overdue}, func(ctx context.Context) (*view, error) {
 		return k.b.read(ctx, k.name, k.b.cachedView(k.name))
 	})
 	if err == nil {
@@ -272,9 +299,10 @@ func (k *key) refresh(a *attempt) (*view, error) {
 }
 
 // put replaces the version of a view, and returns the new view.
-func (k *key) put(ctx context.Context, from *view, next state, info driver.KeyInfo) (*view, error) {
+func (k *key) put(a *attempt, from *view, next state, info driver.KeyInfo) (*view, error) {
 	asked := k.b.now()
-	rec, err := k.b.writeOrMakeRoom(ctx, k.overdue, from.version, Write{Key: k.name, Data: encode(&next), ID: next.Write, Info: info})
+	when := repeater{overdue: k.overdue, patientConflicts: a.unacknowledged}
+	rec, err := k.b.writeOrMakeRoom(a.ctx, when, from.version, Write{Key: k.name, Data: encodeState(next), ID: next.Write, Info: info})
 	if errors.Is(err, ErrConflict) || storeerr.HadNoEffect(err) {
 		return nil, err
 	}
@@ -285,29 +313,39 @@ func (k *key) put(ctx context.Context, from *view, next state, info driver.KeyIn
 	}
 	k.b.stamp(&next, rec.Written)
 	v := &view{state: next, version: rec.Version, server: cmp.Or(rec.Server, from.server), asked: asked, seen: k.b.now()}
-	k.install(v)
+	for i := range v.Grants {
+		// The owner of a new hand-over relies on nobody counting it from before the write arrived.
+		if e := &v.Grants[i]; e.Unconfirmed && from.grantByID(v.idOf(e)) == nil {
+			e.deadline = v.seen + e.Left
+		}
+	}
+	k.b.mu.Lock()
+	defer k.b.mu.Unlock()
+	k.retireRenewals(from, v)
+	k.installLocked(v)
+	k.noteWrite(from, v, a.at)
 	return v, nil
 }
 
-// backoff returns the sleep after an attempt that took this long lost to another write.
-// A holder gives way only to a crowd of other holders. It must not sleep through a pause.
-func (k *key) backoff(a *attempt, losses int, took time.Duration) time.Duration {
-	k.b.mu.Lock()
+// backOff sleeps after an attempt has lost its race, for a random number of attempts' time.
+// That number grows with the losses, but only as far as the key's clients explain them. Otherwise
+// an unlucky client would sleep while the others take many turns. Holders sleep less than
+// waiters, because everybody waits for their releases.
+func (k *key) backOff(a *attempt, losses int) {
+	b, v := k.b, a.view
+	b.mu.Lock()
 	k.conflicts++
-	k.b.mu.Unlock()
-	took, rounds := max(took, time.Millisecond), 1<<min(losses, 12)
-	if a.rivals >= 0 {
-		rounds = min(rounds, a.rivals/4)
+	b.mu.Unlock()
+	rivals := 4 + otherClients(b.id, v.Grants, v.Tickets)
+	if slices.ContainsFunc(a.calls, func(c *call) bool { return c.forced || v.hasGrant(c.owner) }) {
+		rivals = otherClients(b.id, v.Grants) / 4
 	}
-	return rand.N(min(took*time.Duration(rounds), max(k.b.life/4, 2*took)) + 1)
-}
-
-// wait sleeps between two attempts, unless no call is left to wait.
-func (k *key) wait(a *attempt, d time.Duration) {
-	if !k.refuseImpatient(a, d) {
-		return
+	took := max(b.now()-a.began, time.Millisecond)
+	longest := min(took*time.Duration(rivals), max(b.life/4, took))
+	sleep := rand.N(min(pace.Backoff{First: 2 * took, Max: longest}.Ceiling(losses), longest) + 1)
+	if k.refuseImpatient(a, sleep+took) {
+		k.sleep(sleep)
 	}
-	k.sleep(d)
 }
 
 // awaitCancellations follows a successful attempt that took this long. If only repeated

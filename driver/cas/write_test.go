@@ -139,3 +139,69 @@ func TestInvalidInput(t *testing.T) {
 		}
 	}
 }
+
+// A primary shows a write that waits for a replica, and refuses its second copy.
+func TestWriteThatWasOnlyReadBackDoesNotCount(t *testing.T) {
+	t.Parallel()
+	for mode, req := range map[string]driver.Request{
+		"exclusive": {Limit: 1}, "shared": {Limit: 1, Mode: driver.Shared}, "permit": {Limit: 2},
+	} {
+		for _, call := range []string{"grant", "repeated grant", "renewal"} {
+			t.Run(mode+"/"+call, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					c := &conn{server: newServer()}
+					b := open(t, c, cas.Options{})
+					req.Key, req.Owner, req.TTL = "k", "a", time.Minute
+					lease, err := b.Acquire(t.Context(), req)
+					if err != nil {
+						t.Fatal(err)
+					}
+					if call == "grant" {
+						release(t, b, lease)
+					}
+					replicaBack := time.Now().Add(3 * time.Second)
+					c.onPut = func(_ cas.Write, send func() (cas.Record, error)) (cas.Record, error) {
+						if time.Now().Before(replicaBack) {
+							_, _ = send()
+							time.Sleep(time.Second)
+						}
+						return send()
+					}
+					if call == "renewal" {
+						err = extend(t.Context(), b, lease)
+					} else {
+						_, err = b.Acquire(t.Context(), req)
+					}
+					if err != nil || time.Now().Before(replicaBack) {
+						t.Errorf("it returned %v, %v before any write was acknowledged", err, time.Until(replicaBack))
+					}
+				})
+			})
+		}
+	}
+}
+
+// Each write is visible at once and acknowledged after 6s, so its repeat conflicts first.
+func TestSlowAcknowledgementsKeepTheLock(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := &conn{server: newServer()}
+		slowFrom := time.Now().Add(time.Second)
+		c.onPut = func(_ cas.Write, send func() (cas.Record, error)) (cas.Record, error) {
+			rec, err := send()
+			if err == nil && time.Now().After(slowFrom) {
+				time.Sleep(6 * time.Second)
+			}
+			return rec, err
+		}
+		lock, err := manage(t, open(t, c, cas.Options{})).TryLock(t.Context(), "k", slowTTL)
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(2 * time.Minute)
+		if err := lock.Release(t.Context()); err != nil {
+			t.Error(err)
+		}
+		time.Sleep(time.Minute)
+	})
+}

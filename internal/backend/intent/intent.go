@@ -16,6 +16,9 @@ type Intent struct {
 	// Repeats is when the same request was first sent, or zero. That one still has no
 	// response, so its connection may be dead.
 	Repeats time.Time
+	// Siblings is how many requests are being made together, such as the renewals of a
+	// batch, or zero. An adapter that can combine requests may wait a moment for them.
+	Siblings int
 }
 
 type contextKey struct{}
