@@ -3,10 +3,10 @@ package dlm
 import (
 	"context"
 	"errors"
-	"sync"
 	"time"
 
 	"github.com/go-dlm/dlm/internal/lease"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // callTimeouts gives store calls their timeout. While calls are slow it is longer than
@@ -14,9 +14,8 @@ import (
 type callTimeouts struct {
 	usual, long storeCalls
 
-	mu       sync.Mutex
-	all      lease.Latency // including calls that failed or timed out
-	answered lease.Latency
+	all      pace.Estimate // including calls that failed or timed out
+	answered pace.Estimate
 }
 
 // setUp sets the timeouts. Only the default one is ever doubled: a user may rely on a
@@ -30,43 +29,25 @@ func (t *callTimeouts) setUp(timeout time.Duration, chosen bool) {
 
 // current returns the list for a call that begins now.
 func (t *callTimeouts) current() *storeCalls {
-	if 2*t.slowest() > t.usual.timeout {
+	if t.all.Patience(0, t.long.timeout) > t.usual.timeout {
 		return &t.long
 	}
 	return &t.usual
 }
 
-// slowest returns the duration of the slowest recent call.
-func (t *callTimeouts) slowest() time.Duration {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.all.Slowest()
-}
-
-// slowestResponse is slowest for the calls that the store has answered.
-func (t *callTimeouts) slowestResponse() time.Duration {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.answered.Slowest()
-}
-
 // record notes a call that was sent at sent and returned err at now.
 func (t *callTimeouts) record(sent, now instant, err error) {
 	answered := err == nil || errors.Is(err, ErrHeld)
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.all.Record(now-sent, now)
+	t.all.Observe(now - sent)
 	if answered {
-		t.answered.Record(now-sent, now)
+		t.answered.Observe(now - sent)
 	}
 }
 
 // recordRenewal notes a successful renewal. Often that is a holder's only request before
 // its release. It can outlast any other call, so it counts for at most their timeout.
 func (t *callTimeouts) recordRenewal(sent, now instant) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.all.Record(min(now-sent, t.long.timeout), now)
+	t.all.Observe(min(now-sent, t.long.timeout))
 }
 
 func (t *callTimeouts) close() {
@@ -77,7 +58,7 @@ func (t *callTimeouts) close() {
 // refreshContext limits a waiter's request. One that hangs must be repeated before the
 // ticket expires, unless the store needs longer than that for every request.
 func (m *Manager) refreshContext(ctx context.Context) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(ctx, max(m.policy.RefreshInterval(), 2*m.timeouts.slowest()))
+	return context.WithTimeout(ctx, m.timeouts.all.Patience(m.policy.RefreshInterval(), lease.Never))
 }
 
 // busyError is the refusal of a store that says when to return.

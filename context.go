@@ -7,7 +7,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/go-dlm/dlm/internal/lease"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // ctxErr returns nil, or an error that matches both the context's error and its cause.
@@ -54,4 +54,4 @@ func sleep(ctx, other context.Context, d time.Duration) {
 }
 
 // jitter shortens a sleep by a random amount below one half.
-func jitter(d time.Duration) time.Duration { return lease.Jitter(d, rand.N) }
+func jitter(d time.Duration) time.Duration { return pace.Jitter(d, rand.N) }

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/internal/lease"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // ElectionConfig configures a [LeaderElection]. A nil *ElectionConfig or a zero
@@ -110,5 +111,5 @@ func (c *ElectionConfig) withDefaults(m OptionsManager) (cfg ElectionConfig, lat
 
 // backoff is the pause after a number of failed campaigns in a row.
 func (c *ElectionConfig) backoff(failures int) time.Duration {
-	return jitter(lease.Exponential(c.RetryInterval, c.MaxRetryInterval, failures))
+	return pace.Backoff{First: c.RetryInterval, Max: c.MaxRetryInterval}.Delay(failures)
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/lease"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // errNoResult is the initial error of a renewal, so that a backend which sets no result
@@ -27,7 +28,7 @@ type renewer struct {
 	isolated renewalQueue // it failed, and this key may be the cause
 
 	overdue      map[*renewalBatch]struct{} // until they return
-	latency      lease.Latency              // of successful batches
+	latency      pace.Estimate              // of successful batches
 	lastAnswered instant                    // when the latest successful batch was sent
 	lastPrompt   instant                    // the same for one that took a small part of its patience
 }

@@ -67,7 +67,7 @@ func (b *renewalBatch) probeOrder() []*grant {
 // noteSuccess records that a batch has renewed a grant, and retries the overdue batches
 // that it has overtaken.
 func (r *renewer) noteSuccess(b *renewalBatch, now instant) {
-	r.latency.Record(now-b.sent, now)
+	r.latency.Observe(now - b.sent)
 	r.m.timeouts.recordRenewal(b.sent, now)
 	r.lastAnswered = max(r.lastAnswered, b.sent)
 	if now-b.sent <= b.patience/4 {

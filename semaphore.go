@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // Semaphore is a fixed number of permits shared between processes. A permit is an
@@ -90,7 +92,8 @@ const (
 // itself. To reduce the capacity temporarily, acquire permits and keep them.
 func (s *Semaphore) Resize(ctx context.Context, ttl time.Duration) (*Lock, error) {
 	var mismatch error
-	for pause := firstResizePause; ; pause = min(2*pause, longestResizePause) {
+	backoff := pace.Backoff{First: firstResizePause, Max: longestResizePause}
+	for failures := 1; ; failures++ {
 		l, err := s.m.Acquire(ctx, s.name, ttl, &AcquireOptions{Limit: s.capacity, Resize: true})
 		if _, ok := errors.AsType[*LimitError](err); !ok {
 			if mismatch != nil && ctx.Err() != nil && errors.Is(err, ctx.Err()) {
@@ -99,7 +102,7 @@ func (s *Semaphore) Resize(ctx context.Context, ttl time.Duration) (*Lock, error
 			return l, err
 		}
 		mismatch = err
-		sleep(ctx, ctx, jitter(pause))
+		sleep(ctx, ctx, backoff.Delay(failures))
 		if ctx.Err() != nil {
 			return nil, fmt.Errorf("%w; %w", ctxErr(ctx), err)
 		}

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/go-dlm/dlm/internal/lease"
+	"github.com/go-dlm/dlm/internal/pace"
 	"github.com/go-dlm/dlm/internal/shard"
 )
 
@@ -19,7 +19,7 @@ const (
 )
 
 func shardBackoff(failures int) time.Duration {
-	return jitter(lease.Exponential(minShardBackoff, maxShardBackoff, failures))
+	return pace.Backoff{First: minShardBackoff, Max: maxShardBackoff}.Delay(failures)
 }
 
 // shardGroup implements ShardGroup and NamedShardGroup. It identifies a shard by its name,

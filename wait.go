@@ -98,7 +98,7 @@ func (a *acquisition) takeHandOver() *grant {
 		return nil
 	}
 	now := m.clock.now()
-	state, ok := m.policy.HandOver(a.ticket, lease.HandOver{Ticket: e.Ticket, TTL: e.Lease.TTL, Age: e.Lease.Age}, now, m.timeouts.slowestResponse())
+	state, ok := m.policy.HandOver(a.ticket, lease.HandOver{Ticket: e.Ticket, TTL: e.Lease.TTL, Age: e.Lease.Age}, now, m.timeouts.answered.Slowest())
 	if !ok {
 		return nil
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // Options configures a [Checker]. Nil means the defaults.
@@ -215,10 +216,7 @@ func (c *Checker) quiet(code string, times int) time.Duration {
 
 // doubled returns d doubled so many times, but at most limit.
 func doubled(d time.Duration, times int, limit time.Duration) time.Duration {
-	for ; times > 0 && d < limit; times-- {
-		d *= 2
-	}
-	return min(d, limit)
+	return pace.Backoff{First: min(d, limit), Max: limit}.Ceiling(times + 1)
 }
 
 // keep makes a result the last one, and returns the one before.

@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // What stands beside a guarded file: its record, a lock file, and what is written
@@ -131,7 +133,8 @@ func (w *fileWriter) lock(ctx context.Context) (*os.File, error) {
 	defer cancel()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	for pause := minFilePause; ; pause = min(2*pause, maxFilePause) {
+	backoff := pace.Backoff{First: minFilePause, Max: maxFilePause}
+	for failures := 1; ; failures++ {
 		select {
 		case <-timer.C:
 		case <-ctx.Done():
@@ -144,7 +147,7 @@ func (w *fileWriter) lock(ctx context.Context) (*os.File, error) {
 		if locked {
 			return f, nil
 		}
-		timer.Reset(pause)
+		timer.Reset(backoff.Ceiling(failures))
 	}
 }
 

@@ -5,6 +5,8 @@ import (
 	"context"
 	"slices"
 	"time"
+
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 const (
@@ -54,7 +56,8 @@ func (s *sender) loop(ctx context.Context) {
 	if !r.opts.Complete && !r.opts.Service {
 		s.await(ctx, r.wake, 0)
 	}
-	for pause := writePause; ; {
+	backoff := pace.Backoff{First: writePause, Max: maxRetryPause}
+	for failures := 0; ; {
 		began := time.Now()
 		r.mu.Lock()
 		flushes, closed := r.flushes, r.closed
@@ -83,11 +86,11 @@ func (s *sender) loop(ctx context.Context) {
 			return
 		}
 		if err != nil {
-			s.await(ctx, nil, pause)
-			pause = min(2*pause, maxRetryPause)
+			failures++
+			s.await(ctx, nil, backoff.Ceiling(failures))
 			continue
 		}
-		pause = writePause
+		failures = 0
 		s.rest(ctx)
 		s.noteFreeze(began)
 	}

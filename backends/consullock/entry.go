@@ -10,6 +10,7 @@ import (
 	"github.com/go-dlm/dlm/internal/backend/sessionpool"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // entry is the backend's state for one owner of one key.
@@ -75,7 +76,7 @@ func (e *entry) runTurn(ctx context.Context, step func() error) error {
 	defer func() { <-e.turn }()
 	for attempt := range maxAttempts {
 		if attempt > 5 {
-			_ = task.Sleep(ctx, task.Backoff(attempt-5)) // the step reports the end of ctx
+			_ = task.Sleep(ctx, pace.Retry(attempt-5)) // the step reports the end of ctx
 		}
 		if err := step(); !errors.Is(err, errChanged) {
 			return err

@@ -7,6 +7,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 const (
@@ -83,7 +84,12 @@ func (l *lock) linger() {
 	l.forgetIfIdle()
 	l.b.mu.Unlock()
 	// The key may never be used again, so nobody else would delete the marker.
-	for pause := contentionWindow; cleanUp && l.deleteMarker() != nil && pause < maxMarkerPause && !l.b.tasks.Stopped(); pause *= 2 {
+	backoff := pace.Backoff{First: contentionWindow, Max: maxMarkerPause}
+	for failures := 1; cleanUp && l.deleteMarker() != nil; failures++ {
+		pause := backoff.Ceiling(failures)
+		if pause == maxMarkerPause || l.b.tasks.Stopped() {
+			return
+		}
 		_ = task.Sleep(l.b.tasks.Context(), pause)
 	}
 }

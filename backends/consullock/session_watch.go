@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // sessionWatchDelay is how long a lock is held before its session is watched.
@@ -17,7 +18,7 @@ func (b *Backend) watchSession(s *session) {
 		release, err := b.keepConnection(s.Context())
 		if err != nil {
 			failures++
-			_ = task.Sleep(s.Context(), task.Backoff(failures))
+			_ = task.Sleep(s.Context(), pace.Retry(failures))
 			continue
 		}
 		b.watchWhileHeld(s)
@@ -37,7 +38,7 @@ func (b *Backend) watchWhileHeld(s *session) {
 			index, failures = next, 0
 		} else {
 			index, failures = 0, failures+1
-			_ = task.Sleep(ctx, task.Backoff(failures))
+			_ = task.Sleep(ctx, pace.Retry(failures))
 		}
 	}
 }

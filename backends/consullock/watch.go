@@ -12,6 +12,7 @@ import (
 	"github.com/go-dlm/dlm/internal/backend/events"
 	"github.com/go-dlm/dlm/internal/backend/task"
 	"github.com/go-dlm/dlm/internal/backend/tickets"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // A backend has one blocking query per lock, on behalf of its first waiter. The
@@ -128,7 +129,7 @@ func (l *lock) startWatch(e *entry, target *ticket) {
 func (l *lock) endWatch(ctx context.Context, err error) {
 	if err == nil {
 		l.watchFailures = 0
-	} else if task.Sleep(ctx, task.Backoff(l.watchFailures)) == nil {
+	} else if task.Sleep(ctx, pace.Retry(l.watchFailures+1)) == nil {
 		l.watchFailures++
 	}
 	l.b.mu.Lock()

@@ -16,9 +16,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/go-dlm/dlm/driver"
-	"github.com/go-dlm/dlm/internal/backend/latency"
 	"github.com/go-dlm/dlm/internal/backend/sharedread"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // These errors leave the outcome of a request unknown.
@@ -44,7 +44,7 @@ type transport struct {
 	probed  string // a key that the user may read
 	stockKV clientv3.KV
 
-	latency     latency.Estimate
+	latency     pace.Estimate
 	checking    atomic.Bool
 	checkPause  time.Duration         // after a check; used only while checking is set
 	lastFailure atomic.Pointer[error] // nil after a response from etcd
@@ -95,7 +95,7 @@ func (t *transport) Invoke(ctx context.Context, method string, req, reply any, o
 		if !retry || !slices.Contains(repeatable, method) || sends == maxSends {
 			return err
 		}
-		if task.Sleep(ctx, task.Backoff(sends-1)) != nil {
+		if task.Sleep(ctx, pace.Retry(sends)) != nil {
 			return status.FromContextError(ctx.Err()).Err()
 		}
 	}

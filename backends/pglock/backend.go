@@ -13,10 +13,10 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/driver/flow"
 	"github.com/go-dlm/dlm/internal/backend/batch"
-	"github.com/go-dlm/dlm/internal/backend/latency"
 	"github.com/go-dlm/dlm/internal/backend/probe"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // backend is table mode over either kind of pool.
@@ -26,7 +26,7 @@ type backend struct {
 	tasks   *task.Group
 	conns   connSource
 	clock   serverClock
-	latency latency.Estimate
+	latency pace.Estimate
 
 	setup *task.Setup // runs verify
 	// prepare is set if the connections reach the server without a pooler.

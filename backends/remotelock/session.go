@@ -13,7 +13,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/apiconv"
 	"github.com/go-dlm/dlm/internal/backend/task"
-	"github.com/go-dlm/dlm/internal/lease"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // selectionGrace is how long other nodes may take once one has responded.
@@ -30,13 +30,12 @@ type selector struct {
 	endpoints []string
 	opts      settings
 	tasks     *task.Group
-	created   time.Time
+	latency   pace.Estimate
 
 	mu        sync.Mutex
 	node      *node
 	selecting *selection
-	clusterID string        // of the first node that was available or served a request; it never changes
-	latency   lease.Latency // of responses, on a clock that starts at created
+	clusterID string // of the first node that was available or served a request; it never changes
 }
 
 // selection is a search for a node, shared by all calls that need one.
@@ -52,7 +51,7 @@ type selection struct {
 type finder func(ctx context.Context, previous *node) (*node, error)
 
 func newSelector(endpoints []string, opts settings) *selector {
-	return &selector{endpoints: endpoints, opts: opts, tasks: task.NewGroup(), created: time.Now()}
+	return &selector{endpoints: endpoints, opts: opts, tasks: task.NewGroup()}
 }
 
 func (s *selector) close() {
@@ -112,7 +111,7 @@ func (s *selector) await(ctx context.Context) (*node, error) {
 		}
 		pause := redialPause
 		if busy {
-			pause += task.Backoff(failures)
+			pause += pace.Retry(failures)
 		}
 		if task.Sleep(ctx, pause) != nil {
 			return nil, errors.Join(err, ctx.Err())
@@ -197,7 +196,7 @@ func (s *selector) adopt(n *node) {
 	if n.info.Available {
 		s.clusterID = cmp.Or(s.clusterID, n.info.ClusterId)
 	}
-	s.latency.Record(n.greeting, time.Since(s.created))
+	s.latency.Observe(n.greeting)
 	s.node, n.since = n, time.Now()
 	n.current, n.retire = context.WithCancel(s.tasks.Context())
 	if !s.tasks.Go(func() { s.closeWhenRetired(n) }) {

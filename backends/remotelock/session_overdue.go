@@ -21,8 +21,6 @@ const (
 
 // patience returns how long a request may take before it is overdue.
 func (s *selector) patience() time.Duration {
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	return min(max(patienceTrips*s.latency.Slowest(), s.opts.Timeout), s.maxPatience())
 }
 
@@ -32,7 +30,7 @@ func (s *selector) maxPatience() time.Duration { return maxTimeouts * s.opts.Tim
 func (s *selector) noteResponse(n *node, took time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.latency.Record(took, time.Since(s.created))
+	s.latency.Observe(took)
 	n.responses++
 	if n.responses == busyClient && !n.info.Leader && n.info.ClusterId != "" && n == s.node {
 		s.startSelection(s.findLeader)

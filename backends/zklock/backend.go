@@ -16,6 +16,7 @@ import (
 	"github.com/go-dlm/dlm/internal/backend/probe"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // Backend stores locks in ZooKeeper. It opens its own sessions and replaces them
@@ -28,7 +29,7 @@ type Backend struct {
 	hub         events.Hub
 	createTurns *flow.Turns
 	gate        gate.Gate
-	silences    silences
+	latency     pace.Estimate
 	prober      *probe.Prober
 	clock       atomic.Pointer[clockSample]
 	// loginRefused is set if the latest response said that authentication is missing or refused.

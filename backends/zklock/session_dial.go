@@ -14,6 +14,7 @@ import (
 
 	"github.com/go-dlm/dlm/internal/backend/connerr"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 const (
@@ -63,7 +64,7 @@ func (s *session) redialPause() time.Duration {
 	if rounds == 0 {
 		return 0
 	}
-	return min(minRedialPause<<min(rounds, 10), maxRedialPause)
+	return pace.Backoff{First: minRedialPause, Max: maxRedialPause}.Ceiling(rounds + 1)
 }
 
 // dialLimits returns the time for an attempt to connect, and for that and the handshake. A
@@ -181,7 +182,7 @@ func (c *socket) silence() time.Duration {
 func (c *socket) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if since := c.unanswered.Swap(nil); since != nil && err == nil {
-		c.s.b.silences.record(time.Since(*since))
+		c.s.b.latency.Observe(time.Since(*since))
 	}
 	if len(c.header) == headerLen {
 		c.observeRefusal(p[:n])

@@ -1,6 +1,10 @@
 package lease
 
-import "time"
+import (
+	"time"
+
+	"github.com/go-dlm/dlm/internal/pace"
+)
 
 // maxBackoff is where the delay between retries stops doubling.
 const maxBackoff = 2 * time.Second
@@ -51,23 +55,9 @@ func (p *Policy) RetriesExhausted(failures int) bool {
 
 // Backoff returns the delay after this many consecutive failures.
 func (p *Policy) Backoff(failures int) time.Duration {
-	return Jitter(Exponential(p.RetryInterval, maxBackoff, failures), p.Rand)
+	return pace.Jitter(p.backoffCeiling(failures), p.Rand)
 }
 
-// Exponential returns first, doubled for each failure after the first one, up to
-// limit. If first exceeds limit, it returns first.
-func Exponential(first, limit time.Duration, failures int) time.Duration {
-	delay := first
-	for ; failures > 1 && delay < limit; failures-- {
-		delay = min(2*delay, limit)
-	}
-	return delay
-}
-
-// Jitter shortens d by a random amount below one half. See [Policy.Rand] for random.
-func Jitter(d time.Duration, random func(time.Duration) time.Duration) time.Duration {
-	if d <= 1 {
-		return d
-	}
-	return d - random(d/2)
+func (p *Policy) backoffCeiling(failures int) time.Duration {
+	return pace.Backoff{First: p.RetryInterval, Max: maxBackoff}.Ceiling(failures)
 }

@@ -30,18 +30,6 @@ func TestBackoff(t *testing.T) {
 	}
 }
 
-func TestJitterOfTinyDuration(t *testing.T) {
-	for _, d := range []time.Duration{-1, 0, 1, 2} {
-		got := lease.Jitter(d, func(n time.Duration) time.Duration {
-			if n <= 0 {
-				t.Errorf("Jitter(%v) calls Rand(%v)", d, n)
-			}
-			return n - 1
-		})
-		equal(t, fmt.Sprintf("Jitter(%v)", d), got, d)
-	}
-}
-
 func TestRetriesExhausted(t *testing.T) {
 	for _, tt := range []struct {
 		maxRetries, failures int

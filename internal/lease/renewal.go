@@ -1,6 +1,10 @@
 package lease
 
-import "time"
+import (
+	"time"
+
+	"github.com/go-dlm/dlm/internal/pace"
+)
 
 // minRetry is the shortest delay before a renewal is retried, and the shortest timeout
 // of a request for a held lease.
@@ -64,7 +68,7 @@ func (s *State) RenewalFailed(now Instant) {
 	if s.renewal.at == Never {
 		return
 	}
-	delay := min(s.policy.Backoff(s.renewal.failures), Jitter((s.validUntil-now)/8, s.policy.Rand))
+	delay := min(s.policy.Backoff(s.renewal.failures), pace.Jitter((s.validUntil-now)/8, s.policy.Rand))
 	s.renewal.at = now + max(delay, minRetry)
 }
 
@@ -94,7 +98,7 @@ func (s *State) Slack() time.Duration { return s.renewal.slack }
 // more and more requests would only add to the load that delays the first.
 func (s *State) RenewalPatience(now Instant, slow time.Duration) time.Duration {
 	limit := max((s.validUntil-now)/2, s.renewal.slack/16, minRetry)
-	return min(max(s.policy.CallTimeout, 2*slow), limit)
+	return pace.Patience(slow, min(s.policy.CallTimeout, limit), limit)
 }
 
 // ExtendTimeout returns the timeout of an extension that the user requests at now, at

@@ -3,6 +3,8 @@ package lease
 import (
 	"cmp"
 	"time"
+
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 const (
@@ -53,7 +55,7 @@ func (p *Policy) HandOver(t Ticket, h HandOver, now Instant, slow time.Duration)
 	if p.LivenessWindow > 0 {
 		unconfirmed.TTL = min(h.TTL, p.LivenessWindow/4*3)
 	}
-	needed := max(unconfirmed.TTL/2, 2*slow)
+	needed := pace.Patience(slow, unconfirmed.TTL/2, Never)
 	if !p.AutoRenew {
 		needed = h.TTL - DriftMargin(h.TTL) - h.TTL/10
 	}
@@ -82,7 +84,7 @@ func (p *Policy) RefreshInterval() time.Duration {
 // the usual jitter, so that the default retries always last 8s. It ignores a server's
 // request for a pause and limits RetryInterval, because a long delay would cost the ticket.
 func (p *Policy) WaiterBackoff(failures int) time.Duration {
-	delay := min(Exponential(p.RetryInterval, maxBackoff, failures), max(p.RefreshInterval(), maxBackoff))
+	delay := min(p.backoffCeiling(failures), max(p.RefreshInterval(), maxBackoff))
 	return delay - p.Rand(delay/4+1)
 }
 

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/go-dlm/dlm/internal/lease"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 const (
@@ -129,7 +129,7 @@ func (h *Health) Passed(now time.Time, shard string) {
 	slow := min(avoidFactor*c.lastFailure, maxSlowAvoidPolls*h.poll)
 	first := max(minAvoidPolls*h.poll, slow)
 	limit := max(maxAvoidPolls*h.poll, slow)
-	c.avoidUntil = now.Add(lease.Exponential(first, limit, c.passes))
+	c.avoidUntil = now.Add(pace.Backoff{First: first, Max: limit}.Ceiling(c.passes))
 }
 
 // Overran records that a call may still be running although its shard has been given up.

@@ -35,8 +35,8 @@ var overloadMutants = []mutant{
 	{
 		name: "overload/refresh-has-a-fixed-timeout",
 		file: "call_timeout.go",
-		old:  "max(m.policy.RefreshInterval(), 2*m.timeouts.slowest())",
-		new:  "m.policy.RefreshInterval()",
+		old:  "m.timeouts.all.Patience(m.policy.RefreshInterval(), lease.Never)",
+		new:  "min(m.policy.RefreshInterval(), lease.Never)",
 		pkg:  ".", test: "^TestGuaranteeSlowAcquisitions$",
 	},
 	{

@@ -14,7 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/go-dlm/dlm/internal/backend/latency"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // These bound how long a request must have had no response to count as stalled.
@@ -27,7 +27,7 @@ const (
 type Detector struct {
 	stalled  atomic.Pointer[connUse] // the last stalled request, or nil
 	answered atomic.Pointer[connUse] // the last request that got a response, or nil
-	latency  latency.Estimate        // of watched requests
+	latency  pace.Estimate           // of watched requests
 }
 
 // Request follows the connection of one request.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/go-dlm/dlm/internal/backend/hedge"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // minIdle is the shortest time for which a class keeps an unused session.
@@ -54,8 +55,7 @@ func (p *Pool[D, T]) TryRenew(ctx context.Context, s *Session[D, T]) {
 func (p *Pool[D, T]) callRenew(ctx context.Context, s *Session[D, T]) (time.Time, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.TTL)
 	defer cancel()
-	first := p.cfg.RenewPause(s.TTL)
-	pause := func(sent int) time.Duration { return max(first, min(first<<min(sent-1, 16), s.TTL/6)) }
+	pause := pace.Backoff{First: p.cfg.RenewPause(s.TTL), Max: s.TTL / 6}.Ceiling
 	type outcome struct {
 		from time.Time
 		gone error // it is final, so it does not wait for the other attempts
@@ -78,7 +78,7 @@ func (p *Pool[D, T]) keepAlive(s *Session[D, T]) {
 		if failures == 0 {
 			s.awaitRenewal(last)
 		} else {
-			_ = task.Sleep(s.ctx, min(task.Backoff(failures), s.TTL/20))
+			_ = task.Sleep(s.ctx, min(pace.Retry(failures), s.TTL/20))
 		}
 		if p.endIfUnused(s); s.ctx.Err() != nil {
 			return

@@ -14,6 +14,7 @@ import (
 	"github.com/go-dlm/dlm/internal/backend/sharedread"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // Backend keeps locks in one session, and opens another when that is lost.
@@ -107,7 +108,7 @@ func (b *Backend) reconnect(ctx context.Context, _ string) (*session, error) {
 	}
 	if b.connectErr = storeerr.NotApplied(b.cfg.Classify(err)); err != nil {
 		b.failures++
-		b.retryAt = time.Now().Add(task.Backoff(b.failures))
+		b.retryAt = time.Now().Add(pace.Retry(b.failures))
 		return nil, b.connectErr
 	}
 	b.session, b.stranded, b.failures = s, false, 0

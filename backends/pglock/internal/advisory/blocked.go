@@ -7,6 +7,7 @@ import (
 
 	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // A statement that waits for a table or row lock delays all requests behind it, including
@@ -25,7 +26,7 @@ func retryBlocked[T any](ctx context.Context, call func() (T, error)) (T, error)
 	result, err := call()
 	for failures := 1; isBlocked(err) && time.Now().Before(giveUp); failures++ {
 		cause := pgsql.Message(err)
-		if task.Sleep(ctx, min(task.Backoff(failures), time.Until(giveUp))) != nil {
+		if task.Sleep(ctx, min(pace.Retry(failures), time.Until(giveUp))) != nil {
 			return result, fmt.Errorf("%w: %w", err, ctx.Err())
 		}
 		if result, err = call(); err != nil && ctx.Err() != nil {

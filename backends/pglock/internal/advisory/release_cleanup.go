@@ -4,6 +4,7 @@ import (
 	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 const maxUnlockAttempts = 3
@@ -55,7 +56,7 @@ func (s *session) cleanUp() {
 			continue
 		}
 		s.cleanUpLater(c)
-		if failures++; task.Sleep(s.b.tasks.Context(), task.Backoff(failures)) != nil {
+		if failures++; task.Sleep(s.b.tasks.Context(), pace.Retry(failures)) != nil {
 			return
 		}
 	}

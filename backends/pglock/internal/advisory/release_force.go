@@ -9,6 +9,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/events"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 const (
@@ -39,7 +40,8 @@ func (b *Backend) ForceRelease(ctx context.Context, key string, token int64) ([]
 // awaitRelease repeats the request, because a backend ignores one that arrives before
 // it has recorded the grant.
 func (s *session) awaitRelease(ctx context.Context, key string, holder driver.HolderInfo, deadline time.Time) error {
-	for interval := time.Millisecond; ; interval = min(2*interval, maxForceInterval) {
+	backoff := pace.Backoff{First: time.Millisecond, Max: maxForceInterval}
+	for requests := 1; ; requests++ {
 		remaining, pid, err := s.requestRelease(ctx, key, holder.Token)
 		if err != nil || len(remaining) == 0 {
 			return err
@@ -47,7 +49,7 @@ func (s *session) awaitRelease(ctx context.Context, key string, holder driver.Ho
 		if time.Now().After(deadline) {
 			return fmt.Errorf("pglock: the holder %q does not respond; SELECT pg_terminate_backend(%d) ends its session and all its locks", holder.Owner, pid)
 		}
-		if err := task.Sleep(ctx, interval); err != nil {
+		if err := task.Sleep(ctx, backoff.Ceiling(requests)); err != nil {
 			return fmt.Errorf("pglock: the holder has not released the lock yet: %w", err)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 const (
@@ -38,7 +39,8 @@ func (b *Backend) Acquire(ctx context.Context, req driver.Request) (driver.Lease
 	defer ref.close()
 	start, timing := time.Now(), b.opts.scheduleFor(req.TTL)
 	timing.owner = ref.owner
-	for votes, pause := 1, firstSplitPause; ; votes, pause = votes+1, min(2*pause, maxSplitPause) {
+	backoff := pace.Backoff{First: firstSplitPause, Max: maxSplitPause}
+	for votes := 1; ; votes++ {
 		v := &vote{b: b, req: req, owner: ref.owner, timing: timing}
 		lease, err := v.run(ctx)
 		if votes > 1 && storeerr.HadNoEffect(err) {
@@ -47,7 +49,7 @@ func (b *Backend) Acquire(ctx context.Context, req driver.Request) (driver.Lease
 		}
 		// A caller without a ticket is never woken, so it outwaits a release on a slow node.
 		exhausted := votes >= splitVotes && (req.Enqueue || time.Since(start) > timing.grace)
-		if !errors.Is(err, driver.ErrHeld) || !v.isSplit() || exhausted || task.Sleep(ctx, rand.N(pause)) != nil {
+		if !errors.Is(err, driver.ErrHeld) || !v.isSplit() || exhausted || task.Sleep(ctx, rand.N(backoff.Ceiling(votes))) != nil {
 			return lease, err
 		}
 	}

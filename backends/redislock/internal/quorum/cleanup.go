@@ -10,6 +10,7 @@ import (
 	"github.com/go-dlm/dlm/backends/redislock/internal/server"
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // A node that misses a release or a rollback keeps the grant and votes for nobody else.
@@ -97,7 +98,7 @@ func (b *Backend) drain(ctx context.Context, n *node) {
 		size := cleanupBatch
 		if failures > 0 {
 			size = 1
-			if task.Sleep(ctx, task.Backoff(failures)) != nil {
+			if task.Sleep(ctx, pace.Retry(failures)) != nil {
 				n.backlog.next(failed, 0)
 				return
 			}

@@ -10,6 +10,7 @@ import (
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/events"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 const (
@@ -94,7 +95,7 @@ func (m *merger) subscribe(ctx context.Context, n *node, manager string, connect
 		if up && m.nodeDown() {
 			return fmt.Errorf("redislock: node %d: %w", n.index, err)
 		}
-		if err := task.Sleep(ctx, task.Backoff(failures+1)); err != nil {
+		if err := task.Sleep(ctx, pace.Retry(failures+1)); err != nil {
 			return err
 		}
 	}

@@ -116,7 +116,7 @@ func (c *Conn) runPipeline(ctx context.Context, batch []*request, sources source
 	err := execute(ctx, pipe)
 	c.observeDuration(start)
 	if err == nil {
-		c.latency.Store(int64(time.Since(start)))
+		c.latency.Observe(time.Since(start))
 	}
 	misplaced := verifyDatabase()
 	term := ""

@@ -57,5 +57,5 @@ func (c *Conn) observeDuration(start time.Time) {
 	c.slow.Store(time.Since(start) > timeout/4)
 }
 
-// Latency returns how long the last successful pipeline took, or 0 before the first.
-func (c *Conn) Latency() time.Duration { return time.Duration(c.latency.Load()) }
+// Latency returns how long the slowest recent pipeline took to succeed, or 0 before the first.
+func (c *Conn) Latency() time.Duration { return c.latency.Slowest() }
