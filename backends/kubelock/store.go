@@ -66,7 +66,11 @@ func (s *store) Put(ctx context.Context, version string, w cas.Write) (cas.Recor
 	if l.Metadata.Annotations[recordAnnotation] != string(w.Data) {
 		return cas.Record{}, errRecordChanged
 	}
-	return l.record(w.Key, serverTime(header))
+	record, err := l.record(w.Key, serverTime(header))
+	if w.Key != w.Info.Key {
+		record.Server = "" // the UID of a renewal record differs from that of its key's Lease
+	}
+	return record, err
 }
 
 func (s *store) Delete(ctx context.Context, key, version string) error {

@@ -31,6 +31,9 @@ var _ interface {
 
 // New returns a backend over db, which the caller closes after the backend. It does not
 // contact the server: the first call reports any problem with the setup.
+//
+// While it holds a lock, the backend keeps one of db's connections for renewals, unless db
+// is limited to one. All backends over the same db share that connection.
 func New(db *sql.DB, opts *Options) (*Backend, error) {
 	s, err := newStore(db, opts)
 	if err != nil {
@@ -40,6 +43,7 @@ func New(db *sql.DB, opts *Options) (*Backend, error) {
 		Name:             "mysql",
 		LivenessWindow:   s.opts.LivenessWindow,
 		PollInterval:     s.opts.PollInterval,
+		Concurrency:      maxBatch,
 		ClockSkew:        s.opts.ClockSkew,
 		IgnoreStoreClock: s.opts.IgnoreServerClock,
 		TokenOffset:      s.opts.TokenOffset,
@@ -47,6 +51,7 @@ func New(db *sql.DB, opts *Options) (*Backend, error) {
 	if err != nil {
 		return nil, err
 	}
+	s.joinReserve()
 	return &Backend{engine: e, store: s}, nil
 }
 
@@ -63,6 +68,8 @@ func NewLockManager(db *sql.DB, cfg *dlm.LockConfig, opts *Options) (*dlm.Manage
 // Close implements [driver.Backend]. It deletes the rows of released keys, and leaves the
 // [sql.DB] open.
 func (b *Backend) Close() error {
-	b.closed.Store(true)
+	if !b.closed.Swap(true) {
+		defer b.store.leaveReserve()
+	}
 	return b.engine.Close()
 }

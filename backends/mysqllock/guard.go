@@ -15,6 +15,8 @@ type statement struct {
 	write      bool
 	// fromDual means that the condition is evaluated even if the table has no matching row.
 	fromDual bool
+	// skipsLocked means that a replica could come to another result if it ran the statement.
+	skipsLocked bool
 	// server, if not empty, is the server_id without which the statement matches no row.
 	server string
 }
@@ -108,6 +110,8 @@ func (g *guard) runUnusual(ctx context.Context, c *sql.Conn, st statement) (r re
 	switch {
 	case readOnly:
 		return r, readOnlyError(nil)
+	case statementLog && st.skipsLocked:
+		return r, errAlone
 	case st.server != "" && st.server != server:
 		return r, nil
 	case slices.ContainsFunc(changes, func(c change) bool { return c.override == autocommit }): // that ends the transaction

@@ -14,6 +14,7 @@ import (
 	"github.com/go-dlm/dlm/internal/backend/intent"
 	"github.com/go-dlm/dlm/internal/backend/task"
 	"github.com/go-dlm/dlm/internal/mysqlurl"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 const (
@@ -26,7 +27,8 @@ const (
 
 // pool lends the connections of a [sql.DB], and replaces those that are of no use.
 type pool struct {
-	db *sql.DB
+	db      *sql.DB
+	reserve *reserve // nil if the pool serves no backend
 	// generation counts the calls of closeIdle.
 	generation atomic.Int64
 	statements statements
@@ -47,8 +49,15 @@ func (p *pool) withConn(ctx context.Context, use func(context.Context, *sql.Conn
 		if err != nil {
 			return err
 		}
-		defer c.Close()
+		kept := false
+		defer func() {
+			if !kept {
+				_ = c.Close() // it may have been discarded
+			}
+		}()
 		err = p.useConn(ctx, c, use)
+		intact := err == nil || hasNumber(err, erDuplicateKey, erLockWait)
+		kept = intact && p.reserve.keep(c)
 		if !errors.Is(err, errSession) || idle < 0 || p.exhausted() {
 			return err
 		}
@@ -83,11 +92,11 @@ func (p *pool) useConn(ctx context.Context, c *sql.Conn, use func(context.Contex
 // borrow waits for one of the pool's own connections if the server refuses another.
 func (p *pool) borrow(ctx context.Context) (*sql.Conn, error) {
 	for failures := 0; ; failures++ {
-		c, err := p.db.Conn(ctx)
+		c, err := p.connect(ctx)
 		if err == nil {
 			return c, nil
 		}
-		if !tooManyConnections(err) || failures == maxAttempts || p.db.Stats().OpenConnections == 0 || task.Sleep(ctx, task.Backoff(failures)) != nil {
+		if !tooManyConnections(err) || failures == maxAttempts || p.db.Stats().OpenConnections == 0 || task.Sleep(ctx, pace.Retry(failures)) != nil {
 			return nil, notSent(ctx, err)
 		}
 	}
@@ -95,6 +104,9 @@ func (p *pool) borrow(ctx context.Context) (*sql.Conn, error) {
 
 // closeIdle closes the idle connections, which probably share the fate of one that has failed.
 func (p *pool) closeIdle() {
+	if c := p.reserve.take(); c != nil {
+		discard(c)
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), minSilence) // another caller may take the last one
 	defer cancel()
 	for n := p.db.Stats().Idle; n > 0 && p.db.Stats().Idle > 0; n-- {

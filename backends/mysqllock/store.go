@@ -24,6 +24,8 @@ type store struct {
 	// private is set before the first call if nothing else uses the pool.
 	private bool
 
+	reads, inserts, updates queues
+
 	verifying chan struct{}         // a mutex for verify
 	guard     atomic.Pointer[guard] // nil until the server and the table are verified
 	server    atomic.Uint32         // the server_id of the last read
@@ -34,15 +36,20 @@ func newStore(db *sql.DB, opts *Options) (*store, error) {
 		return nil, pkg.Invalidf("db is nil")
 	}
 	o, err := opts.withDefaults()
-	return &store{pool: &pool{db: db}, opts: o, verifying: make(chan struct{}, 1)}, err
+	s := &store{pool: &pool{db: db}, opts: o, verifying: make(chan struct{}, 1)}
+	s.reads = newQueues(s.readRows)
+	s.inserts = newQueues(s.writeRows)
+	s.updates = newQueues(s.writeRows)
+	return s, err
 }
 
 // literal encodes bytes so that no character set or sql_mode changes their meaning. With
 // placeholders, the driver would need three round trips.
 func literal(text string) string { return "X'" + hex.EncodeToString([]byte(text)) + "'" }
 
+// matchKey returns the condition for the row of a key, which is an expression.
 func (s *store) matchKey(key string) string {
-	return "prefix = " + literal(s.opts.Prefix) + " AND lock_key = " + literal(key)
+	return "prefix = " + literal(s.opts.Prefix) + " AND lock_key = " + key
 }
 
 // serverID names the server. On MariaDB, a session can have another value.
@@ -52,35 +59,69 @@ const serverID = "@@GLOBAL.server_id"
 // subquery: a holder's renewal must not queue behind the polls of its waiters.
 const toPrimary = " FOR UPDATE"
 
-// Get yields the time even if there is no row. A derived table would be written to disk.
+// Get shares its statement with concurrent reads.
 func (s *store) Get(ctx context.Context, key string) (cas.Record, error) {
-	r, err := s.run(ctx, statement{
-		head: "SELECT " + nowMicros + ", (SELECT CONCAT_WS(' ', version, COALESCE(" + writtenMicros + ", 'none'), data) FROM " + lockTable +
-			" WHERE " + s.matchKey(key) + "), " + serverID + " FROM DUAL WHERE ",
-		tail:     " LIMIT 1" + toPrimary,
-		fromDual: true,
-	})
+	rec, err := s.submit(ctx, s.reads, &request{key: key})
 	if err != nil {
 		return cas.Record{}, err
 	}
-	if len(r.rows) != 1 {
-		return cas.Record{}, fmt.Errorf("%s: reading a key returned %d rows", pkg, len(r.rows))
-	}
-	version, rest, _ := strings.Cut(r.rows[0][1], " ")
-	written, data, _ := strings.Cut(rest, " ")
-	id, _ := strconv.ParseUint(r.rows[0][2], 10, 32) // 0 is no server's
-	server := s.serverName(uint32(id))
 	// The address may now lead to another kind of cluster, or to another definition of the table.
-	if g := s.guard.Load(); server != "" && server != g.server {
+	if g := s.guard.Load(); rec.Server != "" && rec.Server != g.server {
 		if _, err := s.verify(ctx, g); err != nil {
 			return cas.Record{}, err
 		}
 	}
-	s.server.Store(uint32(id))
-	return cas.Record{
-		Key: key, Version: joinVersion(version, server), Server: server, Data: []byte(data),
-		Written: parseMicros(written), Now: parseMicros(r.rows[0][0]),
-	}, nil
+	s.server.Store(parseServerID(rec.Server))
+	return rec, nil
+}
+
+// readRows is the sendFunc of reads. It yields the time even for a key without a row. The
+// data comes from a subquery, because a derived table with it would be written to disk.
+func (s *store) readRows(ctx context.Context, g *guard, c *sql.Conn, requests []*request) error {
+	index, key, from := "0", literal(requests[0].key), "DUAL"
+	if len(requests) > 1 {
+		index, key, from = "n", "k", requestTable(requests)
+	}
+	found, err := g.run(ctx, c, statement{
+		head: "SELECT " + nowMicros + ", (SELECT CONCAT_WS(' ', version, COALESCE(" + writtenMicros + ", 'none'), data) FROM " + lockTable +
+			" WHERE " + s.matchKey(key) + "), " + serverID + ", " + index + " FROM " + from + " WHERE ",
+		tail:     " LIMIT " + strconv.Itoa(len(requests)) + toPrimary,
+		fromDual: true,
+	})
+	if err != nil {
+		return err
+	}
+	if len(found.rows) != len(requests) {
+		return fmt.Errorf("reading %d keys returned %d rows", len(requests), len(found.rows))
+	}
+	for _, row := range found.rows {
+		i, err := strconv.Atoi(row[3])
+		if err != nil {
+			return err
+		}
+		version, rest, _ := strings.Cut(row[1], " ")
+		written, data, _ := strings.Cut(rest, " ")
+		server := s.serverName(parseServerID(row[2]))
+		requests[i].record = cas.Record{
+			Key: requests[i].key, Version: joinVersion(version, server), Server: server, Data: []byte(data),
+			Written: parseMicros(written), Now: parseMicros(row[0]),
+		}
+	}
+	return nil
+}
+
+// requestTable returns a derived table with each request's index n, key k and version v.
+func requestTable(requests []*request) string {
+	rows := make([]string, len(requests))
+	for i, r := range requests {
+		rows[i] = fmt.Sprintf("SELECT %d AS n, %s AS k, %s AS v", i, literal(r.key), literal(r.version))
+	}
+	return "(" + strings.Join(rows, " UNION ALL ") + ") AS requests"
+}
+
+func parseServerID(text string) uint32 {
+	id, _ := strconv.ParseUint(text, 10, 32) // 0 is no server's
+	return uint32(id)
 }
 
 // serverName is empty if any server may respond.
@@ -98,41 +139,6 @@ func joinVersion(version, server string) string {
 		return version
 	}
 	return version + " " + server
-}
-
-func (s *store) Put(ctx context.Context, version string, w cas.Write) (cas.Record, error) {
-	id, data := literal(w.ID), literal(string(w.Data))
-	version, server, _ := strings.Cut(version, " ")
-	var head string
-	if version == "" {
-		server = s.serverName(s.server.Load())
-		head = "INSERT INTO " + lockTable + " (prefix, lock_key, version, data, written) SELECT " + literal(s.opts.Prefix) + ", " +
-			literal(w.Key) + ", " + id + ", " + data + ", " + nowWritten + " FROM DUAL WHERE "
-	} else {
-		head = "UPDATE " + lockTable + " SET version = " + id + ", data = " + data + ", written = " + nowWritten + s.whereVersion(w.Key, version)
-	}
-	if err := s.changeRow(ctx, head, server); err != nil {
-		return cas.Record{}, err
-	}
-	return cas.Record{Version: joinVersion(w.ID, server)}, nil
-}
-
-func (s *store) Delete(ctx context.Context, key, version string) error {
-	version, _, _ = strings.Cut(version, " ")
-	return s.changeRow(ctx, "DELETE FROM "+lockTable+s.whereVersion(key, version), "")
-}
-
-func (s *store) whereVersion(key, version string) string {
-	return " WHERE " + s.matchKey(key) + " AND version = " + literal(version) + " AND "
-}
-
-// changeRow does not depend on clientFoundRows, because every update changes the version.
-func (s *store) changeRow(ctx context.Context, head, server string) error {
-	r, err := s.run(ctx, statement{head: head, write: true, server: server})
-	if errorNumber(err) == erDuplicateKey || err == nil && r.affected == 0 {
-		return cas.ErrConflict
-	}
-	return err
 }
 
 func (s *store) List(ctx context.Context, prefix, after string, limit int) ([]cas.Record, error) {

@@ -1,6 +1,7 @@
 package cas
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -20,14 +21,16 @@ const (
 	// maxCoveredTTL is the longest TTL that gets a cover. Holders of longer leases have time
 	// to write one after the other.
 	maxCoveredTTL = 10 * time.Minute
-	// serialFormat is the stored serial of a covered grant: the sequence of the write, and the
-	// grant's own serial, its TTL, by how much the cover outlasts it, and its Due.
-	serialFormat = "%x %s %x %x %x"
+	// serialFormat is the stored serial of a covered grant: the sequences of this write and of
+	// the first with a cover, and the grant's own serial, its TTL, by how much the cover
+	// outlasts it, and its Due.
+	serialFormat = "%x %x %s %x %x %x"
 )
 
 // cover is the lease that older releases see. It is the zero value if a grant has none.
 type cover struct {
 	length time.Duration
+	since  int64 // the sequence of the write that first covered the grant
 	timer
 }
 
@@ -48,8 +51,9 @@ func (s *step) restartCovers(next *state) {
 		}
 		if e.covered() {
 			e.cover.length = max(e.cover.length, e.TTL)
+			e.cover.since = cmp.Or(e.cover.since, next.Sequence)
 			left := max(e.Left, e.cover.length)
-			serial := fmt.Sprintf(serialFormat, next.Sequence, e.Serial, int64(e.TTL), int64(left-e.Left), e.Due)
+			serial := fmt.Sprintf(serialFormat, next.Sequence, e.cover.since, e.Serial, int64(e.TTL), int64(left-e.Left), e.Due)
 			e.cover.timer = timer{Left: left, Serial: serial}
 		}
 	}
@@ -78,11 +82,11 @@ func (e *entry) uncover(written time.Time) {
 		return
 	}
 	var own timer
-	var sequence, ttl, excess int64
-	if _, err := fmt.Sscanf(e.Serial, serialFormat, &sequence, &own.Serial, &ttl, &excess, &own.Due); err != nil {
+	var sequence, since, ttl, excess int64
+	if _, err := fmt.Sscanf(e.Serial, serialFormat, &sequence, &since, &own.Serial, &ttl, &excess, &own.Due); err != nil {
 		return // the grant lasts as long as its cover, which is safe
 	}
-	e.cover = cover{length: e.TTL, timer: e.timer}
+	e.cover = cover{length: e.TTL, since: since, timer: e.timer}
 	if e.cover.Due == 0 && !written.IsZero() {
 		e.cover.Due = written.Add(e.Left).UnixNano()
 	}

@@ -15,6 +15,8 @@ type hold struct {
 	valid time.Duration
 	// No other client ends it before covered.
 	covered time.Duration
+	// renewed precedes this client's last renewal in the key's record.
+	renewed time.Duration
 	// writing is when an unanswered write of the renewal record was sent, or zero.
 	writing time.Time
 }
@@ -35,6 +37,19 @@ func (k *key) setView(v *view) {
 	}
 	maps.DeleteFunc(k.holds, func(id grantID, _ hold) bool { return v.grantByID(id) == nil })
 	maps.DeleteFunc(k.renewals, func(id grantID, _ *view) bool { return v.grantByID(id) == nil })
+	k.wakeRenewals()
+}
+
+// noteSuperseded notes that a write has found a later version than v.
+func (k *key) noteSuperseded(v *view) {
+	k.b.mu.Lock()
+	defer k.b.mu.Unlock()
+	k.superseded = v.version
+	k.wakeRenewals()
+}
+
+// wakeRenewals wakes the calls that wait for a chance to renew apart. The mutex is held.
+func (k *key) wakeRenewals() {
 	if k.viewChanged != nil {
 		close(k.viewChanged)
 		k.viewChanged = nil
@@ -86,6 +101,7 @@ func (k *key) noteWrite(from, v *view, made time.Duration) {
 		h := k.holds[id]
 		if before := from.grantByID(id); before == nil || before.Serial != e.Serial {
 			h.valid = max(h.valid, earliestEnd(made, e.Left))
+			h.renewed = made
 		}
 		if e.covered() {
 			h.covered = max(h.covered, earliestEnd(made, e.cover.Left))

@@ -34,11 +34,13 @@ type key struct {
 	stopFollowing context.CancelFunc
 	polling       <-chan struct{} // closed when the last poll has ended or is overdue; may be nil
 	// current is a time at which the record had no later version than view.
-	current     time.Duration
-	viewChanged chan struct{}      // closed by setView; nil if nobody waits for that
-	holds       map[grantID]hold   // this client's grants
-	renewals    map[grantID]*view  // the renewal records that it has read or written
-	arrivals    map[string]arrival // by owner
+	current        time.Duration
+	superseded     string             // a version that is known not to be the latest
+	congestedUntil time.Duration      // a ticket's life after the last race that the writer lost
+	viewChanged    chan struct{}      // see wakeRenewals; nil if nobody waits
+	holds          map[grantID]hold   // this client's grants
+	renewals       map[grantID]*view  // the renewal records that it has read or written
+	arrivals       map[string]arrival // by owner
 
 	// These fields belong to the writer while it runs.
 	doubt string // a version that a write with an unknown outcome may yet replace

@@ -37,8 +37,13 @@ func (k *key) planRenewal(c *call) (renewal, bool) {
 	}
 	r := renewal{grant: v.Grants[i], id: v.idOf(&v.Grants[i]), from: v}
 	r.hold = k.holds[r.id]
+	if !r.grant.covered() && k.superseded == v.version && c.ttl <= maxCoveredTTL {
+		// A write has lost to a newcomer's, which has probably covered the grant at some time after
+		// its last renewal. Reading that first would cost a round trip, so counts checks it.
+		r.hold.covered = earliestEnd(r.hold.renewed, coverLength(c.ttl))
+	}
 	now := k.b.now()
-	return r, r.grant.covered() && now < r.hold.valid && now+c.ttl <= r.hold.covered
+	return r, now < r.hold.valid && now+c.ttl <= r.hold.covered
 }
 
 // onlyRenews reports whether all that the call would do is to restart the timer of this grant.
@@ -89,19 +94,11 @@ func (k *key) enqueueIfWanted(c *call) {
 
 // overtakeWriter renews apart as soon as that is possible, unless the writer serves the call first.
 func (k *key) overtakeWriter(c *call) {
-	ctx, cancel := context.WithCancel(intent.With(c.ctx, intent.Intent{Urgent: true}))
-	defer cancel()
-	// A rival that has just arrived has covered the grant, and only a read shows that. The
-	// writer would send it a round trip later. For a large batch it is too much extra load.
-	purpose, _ := intent.Of(c.ctx)
-	for read := c.renewal && !c.repeat && purpose.Siblings <= defaultConcurrency; ; read = false {
+	for {
 		r, viewChanged := k.claimRenewal(c)
 		if viewChanged == nil {
 			k.renewApart(c, r)
 			return
-		}
-		if read {
-			k.b.tasks.Go(func() { respond(ctx, k.b, k.readKey) })
 		}
 		select {
 		case <-viewChanged:
@@ -111,7 +108,7 @@ func (k *key) overtakeWriter(c *call) {
 	}
 }
 
-// claimRenewal returns a plan, or else a channel that is closed when the key's view changes.
+// claimRenewal returns a plan, or else a channel that is closed when there may be one.
 func (k *key) claimRenewal(c *call) (renewal, <-chan struct{}) {
 	k.b.mu.Lock()
 	defer k.b.mu.Unlock()
@@ -162,11 +159,12 @@ func (k *key) renewApart(c *call, r renewal) bool {
 func (r renewal) counts(written, read *view) bool {
 	// After the lease's end, a rival may have read the renewal record and be about to take the key.
 	inTime := written.seen < r.hold.valid
-	// The cover was only read, so a failover may lose it. But a server that has the later,
-	// acknowledged write of the same primary also has the cover.
+	// The cover was only read, so a failover could lose it. But it was written to the same
+	// primary before the renewal was, and a replica that has acknowledged that has both.
 	sameServer := read.server == r.from.server && (written.server == "" || written.server == r.from.server)
 	grant := read.grantByID(r.id)
-	return inTime && sameServer && grant != nil && grant.covered()
+	coveredBefore := grant != nil && grant.covered() && grant.cover.since <= r.from.Sequence+1
+	return inTime && sameServer && coveredBefore
 }
 
 func (k *key) markWriting(id grantID, since time.Time) {
@@ -216,7 +214,7 @@ func (k *key) putRenewal(ctx context.Context, r renewal, previous *view) (*view,
 	info := driver.KeyInfo{Key: k.name, Limit: r.grant.Limit, Holders: []driver.HolderInfo{{
 		Owner: r.grant.Owner, Token: r.id.token, Mode: r.grant.mode(), TTL: r.grant.TTL, Remaining: left,
 	}}}
-	rec, err := b.put(ctx, previous.version, Write{Key: r.id.recordKey(), Data: encodeState(next), ID: next.Write, Info: info})
+	rec, err := b.put(ctx, previous.version, Write{Key: r.id.recordKey(), Data: encodeState(next), ID: next.Write, Info: info, Holds: left})
 	if err != nil {
 		return nil, err
 	}

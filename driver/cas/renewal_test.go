@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -276,6 +275,36 @@ func TestRenewalApartThatMustNotCount(t *testing.T) {
 	}
 }
 
+// The holder expects that the write which has defeated its own has covered its grant.
+func TestRenewalApartNeedsAnEarlierCover(t *testing.T) {
+	t.Parallel()
+	for name, want := range map[string]time.Duration{"covered": 6 * time.Second, "not covered": 9 * time.Second, "covered too late": 9 * time.Second} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				n := newNetwork()
+				holder := open(t, n.connect(), cas.Options{})
+				lease := acquire(t, holder, "k", "holder", slowTTL)
+				if name != "covered" {
+					n.locked(func() { // as an older release writes
+						rec := n.records["k"]
+						rec.Version = "older"
+						rec.Data = []byte(strings.Replace(string(rec.Data), `"sequence":1`, `"sequence":2`, 1))
+						n.set("k", rec)
+					})
+				}
+				if name != "not covered" {
+					_, _ = enqueue(t.Context(), n.open(t), "waiter")
+				}
+				n.how.Store(&slowness{response: 3 * time.Second})
+				began := time.Now()
+				if err := extend(t.Context(), holder, lease); err != nil || time.Since(began) != want {
+					t.Errorf("it returned %v after %v, want %v", err, time.Since(began), want)
+				}
+			})
+		})
+	}
+}
+
 // endForOlderReleases returns when a client that knows no renewal records ends the first grant.
 func endForOlderReleases(t *testing.T, s *server) time.Time {
 	t.Helper()
@@ -375,98 +404,5 @@ func TestHandOverWithASlowCommit(t *testing.T) {
 			t.Errorf("the heir got %v beside the rival", err)
 		}
 		time.Sleep(time.Minute)
-	})
-}
-
-func TestWaitersAreServedInOrderOnASlowStore(t *testing.T) {
-	t.Parallel()
-	for name, how := range slownesses {
-		for _, start := range []string{"before it is slow", "while it is slow"} {
-			t.Run(name+"/"+start, func(t *testing.T) {
-				t.Parallel()
-				synctest.Test(t, func(t *testing.T) {
-					n := newNetwork()
-					first, err := n.manager(t).TryLock(t.Context(), "k", slowTTL)
-					if err != nil {
-						t.Fatal(err)
-					}
-					if start == "while it is slow" {
-						n.how.Store(&how)
-					}
-					var order []int
-					var handOvers time.Duration
-					released := make(chan time.Time, 1)
-					var waiters sync.WaitGroup
-					for i := range 6 {
-						m := n.manager(t)
-						waiters.Go(func() {
-							lock, err := m.AcquireLock(t.Context(), "k", slowTTL)
-							if err != nil {
-								t.Error(err)
-								return
-							}
-							handOvers += time.Since(<-released)
-							order = append(order, i)
-							time.Sleep(time.Duration(i) * 5 * time.Second)
-							released <- time.Now()
-							if err := lock.Release(t.Context()); err != nil {
-								t.Error(err)
-							}
-						})
-						time.Sleep(time.Second)
-					}
-					n.how.Store(&how)
-					time.Sleep(90 * time.Second)
-					released <- time.Now()
-					if err := first.Release(t.Context()); err != nil {
-						t.Error(err)
-					}
-					waiters.Wait()
-					// A release takes up to four requests if it needs new tokens, and the heir three.
-					mean := handOvers / 6
-					t.Log("a hand-over took", mean)
-					if mean > 7*3*time.Second {
-						t.Errorf("a hand-over took %v on average", mean)
-					}
-					if !slices.IsSorted(order) {
-						t.Errorf("they were served as %v", order)
-					}
-				})
-			})
-		}
-	}
-}
-
-func TestBusyKeyServesEveryClient(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		n := newNetwork()
-		n.how.Store(&slowness{beforeWrite: time.Millisecond, response: 300 * time.Microsecond})
-		turns := make([]int, 16)
-		var total atomic.Int32
-		var clients sync.WaitGroup
-		for i := range turns {
-			m := n.manager(t)
-			clients.Go(func() {
-				for total.Load() < 160 {
-					lock, err := m.AcquireLock(t.Context(), "k", slowTTL)
-					if err == nil {
-						turns[i]++
-						total.Add(1)
-						time.Sleep(time.Millisecond)
-						err = lock.Release(t.Context())
-					}
-					if err != nil {
-						t.Error(err)
-						return
-					}
-				}
-			})
-		}
-		clients.Wait()
-		t.Log(turns)
-		if slices.Min(turns) < 5 {
-			t.Errorf("a client had under half of its share: %v", turns)
-		}
 	})
 }

@@ -137,7 +137,7 @@ func TestRepeatedRenewal(t *testing.T) {
 	}{
 		"the first counts if it is slow": {response: 12 * time.Second, want: 12 * time.Second},
 		"the second passes the first":    {drop: 1, want: 5 * time.Second},
-		"the third passes both":          {drop: 3, want: 10 * time.Second}, // and the read that looks for a cover
+		"the third passes both":          {drop: 2, want: 10 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -47,7 +47,7 @@ func (b *Backend) newStep(key string, v *view, spare reservation) *step {
 		}
 	}
 	s.firstToken = s.LastToken
-	s.slack = b.ticketSlack(v)
+	s.slack = b.ticketSlack(key, v)
 	for _, e := range v.Grants {
 		s.loadGrant(e)
 	}

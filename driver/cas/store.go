@@ -88,4 +88,7 @@ type Write struct {
 	// Info describes Data, for a store that shows the holders in its own tools. Its Key differs
 	// from the write's in a renewal record, which belongs to one holder of that key.
 	Info driver.KeyInfo
+	// Holds is how long this client holds Info.Key after the write, or 0. Until then it needs
+	// a connection for renewals.
+	Holds time.Duration
 }

@@ -15,10 +15,11 @@ const (
 	// frontClients is how many clients at the front of a queue watch the record, and have
 	// tickets of the usual life. Each further group of this size gets that life once more.
 	frontClients = 16
-	// promptResponse is the response time up to which tickets get no extra time.
-	promptResponse = 50 * time.Millisecond
+	// slowResponse is the response time above which tickets cannot wait for a lost race to
+	// show that they need extra time.
+	slowResponse = time.Second
 	// slackRoundTrips is a ticket's extra time on a slow store, for each client of the key.
-	// A waiter refreshes after half of it, so refreshes take one round trip in eight.
+	// A waiter refreshes after about half of it, so refreshes take one round trip in eight.
 	slackRoundTrips = 16
 	// maxSlackLives bounds the extra time, as a multiple of a ticket's usual life.
 	maxSlackLives = 200
@@ -26,22 +27,29 @@ const (
 	handOverRoundTrips = 5
 )
 
-// slowness returns by how much the store's response time exceeds promptResponse.
-func (b *Backend) slowness() time.Duration { return max(b.responses.Slowest()-promptResponse, 0) }
-
-// ticketSlack returns the extra time that the tickets of a record need.
-func (b *Backend) ticketSlack(v *view) time.Duration {
-	slowness := b.slowness()
-	if slowness == 0 {
+// ticketSlack returns the extra time that the tickets of a record need. That time also
+// delays the removal of dead waiters, so there is none until the key shows congestion.
+func (b *Backend) ticketSlack(name string, v *view) time.Duration {
+	responseTime := b.responses.Slowest()
+	hasSlack := slices.ContainsFunc(v.Tickets, func(e entry) bool { return e.Slack > 0 })
+	if responseTime <= slowResponse && !hasSlack && !b.congested(name) {
 		return 0
 	}
-	return min(slowness*b.slackPerSlowness(v), maxSlackLives*b.life)
+	slack := responseTime*b.slackFactor(v) - b.life
+	return min(max(slack, 0), maxSlackLives*b.life)
 }
 
-// slackPerSlowness returns the factor from the store's slowness to a ticket's slack.
-func (b *Backend) slackPerSlowness(v *view) time.Duration {
+// slackFactor returns how many round trips a ticket must last.
+func (b *Backend) slackFactor(v *view) time.Duration {
 	clients := 1 + otherClients(b.id, v.Grants, v.Tickets)
 	return slackRoundTrips * time.Duration(clients)
+}
+
+func (b *Backend) congested(name string) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	k := b.keys[name]
+	return k != nil && b.now() < k.congestedUntil
 }
 
 // paddedLife returns how long a ticket at the front of the queue is stored for: a whole
@@ -77,7 +85,11 @@ func (s *step) needsRefresh(own *lockrules.Record, req driver.Request) bool {
 		return true
 	}
 	e := s.entries[own.Owner]
-	due := e.restarted() || own.Expires-s.now < s.b.life+e.Slack/2
+	// Tickets that got their slack together must not be refreshed together. So the first is
+	// due with a quarter of its slack left, and the last with three quarters.
+	place, _ := slices.BinarySearchFunc(s.from.Tickets, own.ID, compareID)
+	margin := e.Slack/4 + e.Slack/2*time.Duration(place)/time.Duration(len(s.from.Tickets)+1)
+	due := e.restarted() || own.Expires-s.now < s.b.life+margin
 	// The limits themselves may differ, because a resize changes that of the ticket.
 	return due || own.TTL != req.TTL || own.Mode != req.Mode || (own.Limit > 1) != (req.Limit > 1)
 }
@@ -105,12 +117,13 @@ func (s *step) prolongTickets(asked map[string]time.Duration) {
 // shortenHandOver limits the time for which a hand-over waits for its confirmation. It would
 // otherwise last as long as its ticket, and a dead waiter would block the key for that long.
 func (s *step) shortenHandOver(r *lockrules.Record) {
-	slowness := s.b.slowness()
+	slack := s.slack
 	// The store may be slow only for the waiter. The slack of its ticket tells how slow.
-	if i := slices.IndexFunc(s.from.Tickets, func(e entry) bool { return e.Owner == r.Owner && e.Slack > 0 }); i >= 0 {
-		slowness = max(slowness, s.from.Tickets[i].Slack/s.b.slackPerSlowness(s.from))
+	if i := slices.IndexFunc(s.from.Tickets, func(e entry) bool { return e.Owner == r.Owner }); i >= 0 {
+		slack = max(slack, s.from.Tickets[i].Slack)
 	}
-	end := s.now + s.b.paddedLife(r.Life) + min(handOverRoundTrips*slowness, 2*r.Life)
+	responseTime := slack / s.b.slackFactor(s.from)
+	end := s.now + s.b.paddedLife(r.Life) + min(handOverRoundTrips*responseTime, 2*r.Life)
 	if r.Expires > end {
 		s.setExpiry(r.Owner, end, 0)
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -60,7 +61,8 @@ func (k *key) serve() {
 				failed = nil
 			}
 		case errors.Is(err, ErrConflict):
-			if failed = a; a.fresh {
+			failed = a
+			if a.fresh {
 				losses++
 				k.backOff(a, losses)
 			}
@@ -124,10 +126,13 @@ func lastDeadline(calls []*call) (last time.Time) {
 	return last
 }
 
-// explain replaces the error of an attempt that Close has cancelled.
+// explain returns the error for the callers of an attempt whose last request failed with err.
 func (a *attempt) explain(err error) error {
 	if errors.Is(err, context.Canceled) && errors.Is(context.Cause(a.ctx), driver.ErrClosed) {
 		return driver.ErrClosed
+	}
+	if a.unacknowledged > 0 && storeerr.HadNoEffect(err) {
+		return fmt.Errorf("a write was not acknowledged, and its repeat failed: %v", err)
 	}
 	return err
 }
@@ -175,7 +180,9 @@ func (k *key) try(a, failed *attempt) (err error) {
 			a.writeID = next.Write
 			_, err = k.put(a, v, next, s.describe())
 			return err
-		case !a.fresh: // only a write proves that a cached view is the latest
+		case !a.fresh && (!write || !a.urgent):
+			// Only a write proves that a cached view is the latest. A new acquisition also
+			// reads before it reserves tokens, because the key may have been taken.
 			v, err = k.refresh(a)
 		case !write:
 			return nil
@@ -223,8 +230,11 @@ func (k *key) adoptResults(a, failed *attempt) bool {
 // likelyStale reports whether other clients' waiters may well have written since a view was
 // seen. A read is then cheaper than a write that fails.
 func (b *Backend) likelyStale(v *view) bool {
-	halfGap := b.slowness() * slackRoundTrips / 4 // between two refreshes, on a slow store
-	return b.now()-v.seen > b.opts.PollInterval+halfGap && slices.ContainsFunc(v.Tickets, func(e entry) bool { return e.Client != b.id })
+	age := b.now() - v.seen
+	return slices.ContainsFunc(v.Tickets, func(e entry) bool {
+		halfGap := e.Slack / 4 / time.Duration(len(v.Tickets)) // between two waiters' refreshes
+		return e.Client != b.id && age > b.opts.PollInterval+halfGap
+	})
 }
 
 // dropAbandoned removes the calls whose callers have left, and reports whether any remain.
@@ -302,8 +312,18 @@ func (k *key) refresh(a *attempt) (*view, error) {
 func (k *key) put(a *attempt, from *view, next state, info driver.KeyInfo) (*view, error) {
 	asked := k.b.now()
 	when := repeater{overdue: k.overdue, patientConflicts: a.unacknowledged}
-	rec, err := k.b.writeOrMakeRoom(a.ctx, when, from.version, Write{Key: k.name, Data: encodeState(next), ID: next.Write, Info: info})
-	if errors.Is(err, ErrConflict) || storeerr.HadNoEffect(err) {
+	w := Write{Key: k.name, Data: encodeState(next), ID: next.Write, Info: info}
+	for _, e := range next.Grants {
+		if e.Client == k.b.id {
+			w.Holds = max(w.Holds, e.Left, e.TTL)
+		}
+	}
+	rec, err := k.b.writeOrMakeRoom(a.ctx, when, from.version, w)
+	if errors.Is(err, ErrConflict) {
+		k.noteSuperseded(from)
+		return nil, err
+	}
+	if storeerr.HadNoEffect(err) {
 		return nil, err
 	}
 	k.spare = reservation{} // it may be in the record now, where any client can use it up
@@ -335,6 +355,7 @@ func (k *key) backOff(a *attempt, losses int) {
 	b, v := k.b, a.view
 	b.mu.Lock()
 	k.conflicts++
+	k.congestedUntil = b.now() + b.life
 	b.mu.Unlock()
 	rivals := 4 + otherClients(b.id, v.Grants, v.Tickets)
 	if slices.ContainsFunc(a.calls, func(c *call) bool { return c.forced || v.hasGrant(c.owner) }) {

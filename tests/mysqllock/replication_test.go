@@ -6,8 +6,10 @@ import (
 	sqldriver "database/sql/driver"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/go-sql-driver/mysql"
 
@@ -215,6 +217,10 @@ func testSemiSync(f, replica *fixture) {
 		})
 	}
 
+	for _, keys := range []int{1, 5} {
+		f.run(fmt.Sprint("renewal of ", keys), func(f *fixture) { testUnacknowledgedRenewal(f, f.on(replica.server), keys) })
+	}
+
 	replica.stop()
 	f.set("rpl_semi_sync_source_timeout", "1")
 	f.Granted(b, request("k", "a"))
@@ -256,6 +262,33 @@ func testKilledCommit(f, replica *fixture, b driver.Backend, kill string) {
 		// KILL closes the connection first, so the next round could take this session for its own.
 		f.Until("the killed session has stopped waiting", func() bool { return len(waiting()) == 0 })
 	}
+}
+
+// With AFTER_COMMIT, the repeat of a renewal finds the first write, which no replica has.
+func testUnacknowledgedRenewal(f, replica *fixture, keys int) {
+	f.set("rpl_semi_sync_source_wait_point", "AFTER_COMMIT")
+	b := f.backend()
+	batch := f.holdKeys(b, keys, time.Hour)
+	replica.stop()
+	done, ctx := make(chan error, 2), f.Ctx()
+	version := func() string {
+		return f.do("SELECT version FROM test.dlm_locks WHERE prefix = '" + f.opts.Prefix + "' AND lock_key = '0'")[0][0]
+	}
+	for range 2 {
+		before := version()
+		go func() {
+			batch := slices.Clone(batch)
+			b.Extend(ctx, batch)
+			done <- batch[0].Err
+		}()
+		f.Until("the renewal is written", func() bool { return version() != before || len(done) > 0 })
+		if len(done) > 0 {
+			f.Fatalf("a renewal returned %v without the replica", <-done)
+		}
+	}
+	replica.do("START REPLICA")
+	f.Must(<-done)
+	f.Must(<-done)
 }
 
 func testDurability(f, _ *fixture) {

@@ -3,7 +3,6 @@ package task
 
 import (
 	"context"
-	"math/rand/v2"
 	"sync"
 	"time"
 )
@@ -83,13 +82,6 @@ func HalfOf(parent context.Context) (context.Context, context.CancelFunc) {
 		return context.WithTimeout(parent, time.Until(deadline)/2)
 	}
 	return context.WithCancel(parent)
-}
-
-// Backoff returns the pause after consecutive failures. It doubles from 25 ms
-// to one second, with 50 % jitter.
-func Backoff(failures int) time.Duration {
-	d := min(25*time.Millisecond<<min(failures, 6), time.Second)
-	return d/2 + rand.N(d)
 }
 
 // Signal wakes the receiver of a channel with capacity 1. It never blocks.
