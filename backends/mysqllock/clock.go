@@ -1,8 +1,11 @@
 package mysqllock
 
 import (
+	"context"
 	"strconv"
 	"time"
+
+	"github.com/go-dlm/dlm/driver/cas"
 )
 
 // Times are read as Unix microseconds, which no time zone or driver setting changes.
@@ -29,4 +32,15 @@ func parseMicros(text string) time.Time {
 		return time.Time{}
 	}
 	return time.UnixMicro(micros)
+}
+
+// clock adds the finding about the server's clock, unless leases are timed without it.
+func (c *check) clock(ctx context.Context) {
+	if c.opts.IgnoreServerClock {
+		return
+	}
+	c.Clock(ctx, func(ctx context.Context) (time.Time, error) {
+		rec, err := c.Get(ctx, cas.FloorKey)
+		return rec.Now, err
+	})
 }

@@ -104,7 +104,6 @@ func (c *check) run(ctx context.Context, closed bool, checkMode func(settings)) 
 		c.failed(err)
 	} else if c.server(s, time.Since(start)) {
 		checkMode(s)
-		c.clock(ctx)
 		c.notifications(ctx)
 	}
 	// A missed deadline is a finding about a slow server.
@@ -188,16 +187,9 @@ func (c *check) replicas(s settings, fix, risk string) {
 	c.Addf(checkReplicas, driver.SeverityWarning, fix, "%d replicas are connected, %s", s.replicas, risk)
 }
 
-func (c *check) clock(ctx context.Context) {
-	start := time.Now()
+func (c *check) serverTime(ctx context.Context) (time.Time, error) {
 	micros, err := c.query.Int(ctx, "SELECT "+pgsql.ClockSQL)
-	half := time.Since(start) / 2
-	if err != nil {
-		c.Addf(checkClock, driver.SeverityUnknown, "", "the server's clock could not be read")
-		return
-	}
-	offset := time.UnixMicro(micros).Sub(start.Add(half)).Round(time.Millisecond)
-	c.ok(checkClock, "%v ahead of this machine's, give or take %v, which locks do not depend on", offset, half.Round(100*time.Microsecond))
+	return time.UnixMicro(micros), err
 }
 
 func (c *check) notifications(ctx context.Context) {

@@ -34,6 +34,7 @@ func (a *Advisory) Check(ctx context.Context) ([]driver.Finding, error) {
 			"but advisory locks are not replicated: after a failover or switchover, the new primary can grant a lock before its holder notices the loss")
 		c.ok(checkCapacity, "the server has room for about %d locks of all kinds and users at a time "+
 			"(max_locks_per_transaction times max_connections)", s.lockCapacity)
+		c.ok(checkClock, "advisory locks do not expire by the server's wall clock")
 		if c.schema(ctx, s.role, true) {
 			c.session(a.locks.Connect(ctx))
 		}

@@ -15,6 +15,7 @@ const minStatementTimeout = time.Second
 func (b *Backend) Check(ctx context.Context) ([]driver.Finding, error) {
 	c := newCheck(&b.opts, b.queryText)
 	return c.run(ctx, b.tasks.Stopped(), func(s settings) {
+		c.Clock(ctx, c.serverTime)
 		if c.tableMode(ctx, s, b.pool.Config().ConnConfig.ConnectTimeout <= 0) {
 			b.checkPooler(ctx, c)
 		}
@@ -42,6 +43,7 @@ func (b *DB) Check(ctx context.Context) ([]driver.Finding, error) {
 			"renewals share a bounded database/sql pool: locks can expire while the application uses all its connections")
 	}
 	return c.run(ctx, b.tasks.Stopped(), func(s settings) {
+		c.Clock(ctx, c.serverTime)
 		if !c.tableMode(ctx, s, false) {
 			return
 		}

@@ -3,6 +3,7 @@ package pglock
 import (
 	"context"
 	"fmt"
+	"regexp"
 	"sync/atomic"
 	"time"
 
@@ -14,7 +15,7 @@ import (
 
 // The backend tracks the server's clock for two purposes.
 //
-// Each statement carries a bound on that clock, so that a forward step ends no lease early;
+// Each statement carries a bound on that clock, so that no lease ends early if it gains time;
 // see sql/table/tables.sql.
 //
 // A release waits up to abandonTimeout for the unanswered acquire requests of its
@@ -26,6 +27,19 @@ import (
 const clockSampleLife = 10 * time.Minute
 
 const serverTimeSQL = "(date_part('epoch', statement_timestamp()) * 1000000)::bigint"
+
+// boundTimeMacro matches BOUND_TIME(ttl) in the SQL files. It is not a function, because
+// existing roles might lack the privilege to call a new one.
+var boundTimeMacro = regexp.MustCompile(`BOUND_TIME\(([a-z.]+)\)`)
+
+// boundTimeSQL replaces the macro. It is the time by the client's bound for a lease with this
+// TTL, or NULL without a bound. [serverclock.Bound.String] describes the array c, whose ages
+// end at lastAgeSQL. width_bucket counts those that are less than the TTL.
+const (
+	boundTimeSQL = "least(c[1], CASE WHEN $1 > c[3] THEN " +
+		"coalesce(c[" + lastAgeSQL + " + width_bucket($1 - 1, c[3:" + lastAgeSQL + "])], c[2]) END)"
+	lastAgeSQL = "(cardinality(c) / 2 + 2)"
+)
 
 // serverClock tracks the server's clock through the last column of responses.
 type serverClock struct {

@@ -11,7 +11,7 @@ import (
 
 // functionRevision is the revision that extend_v1 states. Unlike [SchemaVersion], it can
 // rise without locking out older clients.
-const functionRevision = 3
+const functionRevision = 4
 
 // safeRevision is the first revision that excludes a second holder while the clock runs evenly.
 const safeRevision = 2
@@ -19,7 +19,7 @@ const safeRevision = 2
 const (
 	outdatedRisk = "the functions are outdated: in table mode, a delayed renewal of an older client can shorten its lease, " +
 		"so that the lock gets a second holder"
-	clockRisk   = "the functions are outdated: in table mode, a forward step of the server's clock expires locks early"
+	clockRisk   = "the functions are outdated: in table mode, corrections of the server's clock can expire locks early or late"
 	refreshHint = "as the owner of the tables, " + applyHint + "; locks stay held, and older clients keep working"
 )
 

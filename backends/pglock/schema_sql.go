@@ -30,7 +30,7 @@ type script struct {
 
 func sqlText(files ...string) func() script {
 	return sync.OnceValue(func() script {
-		text := readSQL(files)
+		text := boundTimeMacro.ReplaceAllString(readSQL(files), boundTimeSQL)
 		return script{text, schemaNames.FindAllStringIndex(text, -1)}
 	})
 }

@@ -49,7 +49,7 @@ a missing SQLite file, and with create_schema=true it creates or upgrades the
 PostgreSQL or MySQL tables.
 
 --ntp also checks this machine's clock, best against three or more servers.
-Locks depend on that clock only if Redis or an SQL server runs on this machine.`,
+Locks depend on its offset only if Redis or an SQL server runs on this machine.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var clock *clockskew.Checker
@@ -138,6 +138,7 @@ func (a *app) doctor(ctx context.Context, store *dlmurl.Store, m *dlm.Manager, c
 	if err != nil {
 		return err
 	}
+	findings = append(findings, checkClockRate(sampleClockRate)...)
 	if clock != nil {
 		r, err := clock.Check(ctx)
 		if err != nil {

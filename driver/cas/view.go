@@ -74,7 +74,7 @@ func (b *Backend) newView(rec Record, asked time.Duration, previous *view) (_ *v
 	for i := range v.Grants {
 		e := &v.Grants[i]
 		_, timed := known[e.Serial]
-		left := b.spared(*e)
+		left := b.spared(*e, rec.Written)
 		if !timed && left > 0 {
 			e.deadline = max(e.deadline, v.seen+left)
 		}
@@ -100,8 +100,8 @@ func (b *Backend) stamp(s *state, written time.Time) {
 		return
 	}
 	for _, t := range s.timers() {
-		if due := written.Add(b.opts.ClockResolution + t.Left).UnixNano(); t.Due == 0 && t.Serial != "" {
-			t.Due = due
+		if t.Due == 0 && t.Serial != "" {
+			t.Due = b.due(written, t.Left)
 		}
 	}
 }

@@ -22,7 +22,7 @@ var clockCases = []struct {
 }{
 	{"redis", "", 15 * time.Second},
 	{"redis", "?keep_tokens=48h", 24 * time.Hour},
-	{"redis-quorum", "?node_timeout=5s", 15 * time.Second}, // calls of the backend are not retried
+	{"redis-quorum", "?node_timeout=5s&max_ttl=10h", 15 * time.Second}, // calls of the backend are not retried
 	{"postgres", "", 24 * time.Hour},
 	{"mysql", "", 24 * time.Hour},
 }
@@ -36,17 +36,23 @@ func TestClockSetForward(t *testing.T) {
 			wall := rig.NewSteppedClock(t)
 			s := steppedStore{
 				url:      kind.Start(wall).URL + c.params,
+				wall:     wall,
 				stepPast: func(lease time.Duration) { wall.Step(lease + c.beyond) },
 			}
+			t.Run("Behind", s.behind) // first, because the others leave the clock ahead
 			t.Run("Rivals", s.rivals)
 			t.Run("ManyKeys", s.manyKeys)
 			t.Run("Defaults", s.defaults)
+			t.Run("Slewed", s.slewed)
+			t.Run("Heals", s.heals)
+			t.Run("Records", s.records)
 		})
 	}
 }
 
 type steppedStore struct {
 	url      string
+	wall     *rig.SteppedClock
 	stepPast func(lease time.Duration)
 }
 
@@ -61,6 +67,16 @@ func (s steppedStore) running(f rig.Fixture) driver.Backend {
 
 func exclusive(key, owner string) driver.Request {
 	return driver.Request{Key: key, Owner: owner, TTL: ttl, Limit: 1}
+}
+
+// lockKinds returns a request for each mode that the backend has.
+func lockKinds(b driver.Backend) map[string]driver.Request {
+	kinds := map[string]driver.Request{"exclusive": {Limit: 1}}
+	if b.Properties().SharedMode {
+		kinds["shared"] = driver.Request{Limit: 1, Mode: driver.Shared}
+		kinds["permits"] = driver.Request{Limit: 2}
+	}
+	return kinds
 }
 
 func inspector(b driver.Backend) driver.Inspector {
@@ -135,14 +151,9 @@ var rivalCalls = map[string]rivalCall{
 func (s steppedStore) rivals(t *testing.T) {
 	f := rig.Fixture{T: t}
 	holder := s.running(f)
-	kinds := map[string]driver.Request{"exclusive": {Limit: 1}}
-	if holder.Properties().SharedMode {
-		kinds["shared"] = driver.Request{Limit: 1, Mode: driver.Shared}
-		kinds["permits"] = driver.Request{Limit: 2}
-	}
 	var held []driver.Renewal
 	attempts := map[string]func() error{}
-	for kind, req := range kinds {
+	for kind, req := range lockKinds(holder) {
 		for name, call := range rivalCalls {
 			req.Key, req.TTL = rig.Namespace(), ttl
 			for i := range req.Limit {

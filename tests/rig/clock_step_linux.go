@@ -66,3 +66,29 @@ func (c *SteppedClock) Step(by time.Duration) {
 		wall.Step(by)
 	}
 }
+
+// Slew makes the clocks run fast by a fraction such as 0.1, until the test ends. They gain
+// that time in one step per interval.
+func (c *SteppedClock) Slew(tb testing.TB, rate float64, interval time.Duration) {
+	var wg sync.WaitGroup
+	tb.Cleanup(wg.Wait)
+	wg.Go(func() {
+		for last := time.Now(); ; {
+			select {
+			case now := <-time.After(interval):
+				c.nudge(time.Duration(rate * float64(now.Sub(last))))
+				last = now
+			case <-tb.Context().Done():
+				return
+			}
+		}
+	})
+}
+
+func (c *SteppedClock) nudge(by time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, wall := range c.clocks {
+		wall.Nudge(by)
+	}
+}

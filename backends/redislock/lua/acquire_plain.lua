@@ -35,7 +35,7 @@ end
 local lastTTL, lastLength, beforeOwner, lifetime
 local function create(record, owner, ttl)
   if ttl ~= lastTTL or #owner ~= lastLength then
-    local keep = math.ceil((1 + ttl / 1000 + stepMargin) * 1.125)
+    local keep = math.ceil((leaseMillis(ttl, ttl) + stepMargin) * 1.125)
     local header = pack(now, now + ttl, -(now + keep * 1000), false, now, ttl, now, channel, owner)
     lastTTL, lastLength, beforeOwner = ttl, #owner, sub(header, 1, #header - #owner)
     lifetime = string.format('%.0f', keep)
@@ -65,7 +65,7 @@ return serveAll(n, function(i)
   if absent and token == now then
     create(record, owner, ttl)
   else
-    writeHeader(record, i <= kept and standard or -1, ttl / 1000, token, now + ttl, keptUntil, false, token, ttl, now, channel, owner)
+    writeHeader(record, i <= kept and standard or -1, leaseMillis(ttl, ttl), token, now + ttl, keptUntil, false, token, ttl, now, channel, owner)
   end
   return token
 end)

@@ -12,7 +12,8 @@ local function extend(key, owner, token, ttl)
   if not g or g.token ~= tonumber(token) then return save(lock, lostStatus(lock)) end
   -- Either the request is late, or the clock has just been set forward. Renewing in the first case
   -- would block the key for a holder that has given up. The client knows which when it repeats.
-  if g.expires <= nowDespiteSteps(g.ttl) then return save(lock, 'TRYAGAIN the renewal is late, or the clock has jumped') end
+  local knownGain = boundTime(0) - boundTime(g.ttl)
+  if g.expires <= now - knownGain then return save(lock, 'TRYAGAIN the renewal is late, or the clock has jumped') end
   renew(lock, g, ttl)
   return save(lock, 1)
 end

@@ -112,16 +112,25 @@ local function open(key, retention, mark)
   return lock
 end
 
+-- Returns the expiry and the TTL of the grant that expires last.
+local function lastExpiry(lock)
+  if lock.sole then return lock.sole.expires, lock.sole.ttl end
+  local last = lock.kind and call('ZRANGE', lock.holders, -1, -1, 'WITHSCORES') or {}
+  local packed = last[1] and call('HGET', lock.key, 'o' .. last[1])
+  return last[2] or now, packed and select(2, unpack(packed)) or 0
+end
+
 -- Writes the header if it has changed, and returns result.
 local function save(lock, result)
   if not lock.changed then return result end
   lock.changed = false
   local g, parts = lock.sole, lock.queued and 1 or false
-  local ends = g and g.expires or lock.kind and call('ZRANGE', lock.holders, -1, -1, 'WITHSCORES')[2] or now
-  local lease = math.ceil(math.max(ends - now, 0) / 1000)
+  local ends, ttl = lastExpiry(lock)
+  local lease = leaseMillis(ends - now, ttl)
   if lock.kind then
     parts = lock.queued and 2 or true
-    expire(lock.holders, math.abs(lock.retention) + lease)
+    local margin = lock.retention < 0 and math.max(-lock.retention, stepMargin) or lock.retention
+    expire(lock.holders, margin + lease)
   end
   if g then
     lock.keptUntil = writeHeader(lock.key, lock.retention, lease, lock.last, g.expires, lock.keptUntil, parts, g.token, g.ttl, g.since, g.channel, g.owner)

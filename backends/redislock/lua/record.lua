@@ -30,6 +30,12 @@ local day = 24 * 3600 * 1000000
 local stepMargin = 30000 -- milliseconds, as much as any other retention
 local paused = false -- see pause.lua
 
+-- Returns the milliseconds for which a grant needs its record. Redis deletes that by its wall
+-- clock, and a fast one gains up to a tenth of the TTL. The retention covers stepMargin of that.
+local function leaseMillis(left, ttl)
+  return math.ceil(math.max(left, 0) / 1000 + math.max(ttl / 10000 - stepMargin, 0))
+end
+
 -- Returns the values of field h.
 local function readHeader(key)
   local header = call('HGET', key, 'h')
@@ -68,7 +74,7 @@ local function writeHeader(key, retention, lease, last, expires, keptUntil, part
   -- Older releases do not read the mark, so they need the record until the clock catches up.
   if retention < -1 and last > now then ttl = ttl + math.min(last - now, day) / 1000 end
   -- Redis deletes the record by its wall clock, so a held one needs a margin for a forward step.
-  if retention == -1 and (expires ~= 0 or parts) then ttl = ttl + stepMargin end
+  if transient and (expires ~= 0 or parts) then ttl = math.max(ttl, lease + stepMargin) end
 
   local left, queued = (math.abs(keptUntil) - now) / 1000, parts == 1 or parts == 2
   local excessive = left > ttl + math.max(ttl, 45000) and not queued -- a ticket may need longer

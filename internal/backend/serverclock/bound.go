@@ -1,47 +1,74 @@
 package serverclock
 
 import (
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 )
 
-// Bound is what a [Clock] knew when a request was sent. A lease with an expiry and a TTL has
-// ended if all of these hold:
-//
-//   - The expiry has passed on the server's clock.
-//   - The expiry is no later than latest. This covers a step that has not been noticed yet.
-//   - The expiry is no later than before, or the TTL is no longer than steady. This covers a
-//     lease that was written before a known step. One TTL after the step, none is left.
-//
-// The second rule also spares a lease that expires while the request is on its way.
+// Bound is what a [Clock] knew when a request was sent. A lease has ended if its expiry has
+// passed on the server's clock, and at each level whose age is less than the lease's TTL.
+// This also spares a lease that expires while the request is on its way.
 type Bound struct {
-	sent time.Duration // local time
+	sent  time.Duration // local time
+	known bool          // the other fields are valid
 
-	// latest is the most that the server's clock showed at that time, unless it had jumped
-	// since the last response. It is a Unix time, and is valid if known is set.
-	latest time.Duration
-	known  bool
-	// spread is by how much the server's clock may have been behind latest.
-	spread time.Duration
+	// latest is the most that the server's clock showed at that time, unless it had gained
+	// since the last response. spread is by how much it may have shown less.
+	latest, spread time.Duration
 
-	// before is the least that the clock would show without its known steps, and steady is
-	// the time since the last of them. They are valid if stepped is set.
-	before, steady time.Duration
-	stepped        bool
+	current level   // its age is 0
+	earlier []level // by rising age and falling time
 }
 
-// String encodes the bound for a script: latest, before and steady in microseconds, with commas
-// between them. Values that are not valid are left out.
+// level is the Unix time that the server's clock would show at an offset which it may still
+// have had age ago.
+type level struct{ age, shown time.Duration }
+
+// addLevels turns a history into few levels, because each request carries them. It leaves
+// out ordinary drift, and lowers a level by up to the resolution instead of adding another.
+func (b *Bound) addLevels(past history) {
+	last := &b.current
+	unlowered := last.shown
+	for _, p := range slices.Backward(past) {
+		next := level{age: b.sent - p.end, shown: b.sent + p.low}
+		if last.shown-next.shown <= next.age/driftDivisor {
+			continue
+		}
+		if unlowered-next.shown <= resolution {
+			last.shown = next.shown
+			continue
+		}
+		b.earlier = append(b.earlier, next)
+		last = &b.earlier[len(b.earlier)-1]
+		unlowered = next.shown
+	}
+}
+
+// String encodes the bound for a script, as microseconds with commas between them. It is empty
+// before the first response. With n earlier levels there are 2n+1 values:
+//
+//	current time, time n, age 1 ... age n, time 1 ... time n-1
+//
+// PostgreSQL functions of revision 3 read only the first three. In this order they apply the
+// lowest time from the lowest age on, which is safe.
 func (b Bound) String() string {
 	if !b.known {
 		return ""
 	}
-	// Rounding up keeps latest from lagging behind a clock that has not jumped.
-	latest := micros(b.latest + time.Microsecond - 1)
-	if !b.stepped {
-		return latest
+	if len(b.earlier) == 0 {
+		return micros(b.current.shown)
 	}
-	return latest + "," + micros(b.before) + "," + micros(b.steady)
+	oldest := len(b.earlier) - 1
+	values := []string{micros(b.current.shown), micros(b.earlier[oldest].shown)}
+	for _, l := range b.earlier {
+		values = append(values, micros(l.age))
+	}
+	for _, l := range b.earlier[:oldest] {
+		values = append(values, micros(l.shown))
+	}
+	return strings.Join(values, ",")
 }
 
 func micros(d time.Duration) string { return strconv.FormatInt(max(d.Microseconds(), 0), 10) }
@@ -52,11 +79,16 @@ func (b Bound) Latest() time.Time { return time.Unix(0, int64(b.latest)) }
 // Spread returns by how much [Bound.Latest] may be too late. Slow responses make it larger.
 func (b Bound) Spread() time.Duration { return b.spread }
 
-// Spared returns how much longer a lease lasts, at least, because it may have been written
-// before a known step. It is for a client that judges expiry itself, after [Clock.Observe].
-func (b Bound) Spared(expiry time.Time, ttl time.Duration) time.Duration {
-	if !b.stepped {
+// Remaining returns how much longer a lease may last, or 0 if the clock has had no response.
+// It is for a client that judges expiry itself, after [Clock.Observe].
+func (b Bound) Remaining(expiry time.Time, ttl time.Duration) time.Duration {
+	if !b.known {
 		return 0
 	}
-	return max(min(time.Duration(expiry.UnixNano())-b.before, ttl-b.steady), 0)
+	end := time.Duration(expiry.UnixNano())
+	left := min(end-b.current.shown, ttl)
+	for _, l := range b.earlier {
+		left = max(left, min(end-l.shown, ttl-l.age))
+	}
+	return max(left, 0)
 }

@@ -1,7 +1,6 @@
 package serverclock
 
 import (
-	"math/rand/v2"
 	"strconv"
 	"strings"
 	"testing"
@@ -22,21 +21,37 @@ func (s *server) ended(expiry time.Time, ttl, there, back time.Duration) (ended,
 	bound := s.Bound()
 	time.Sleep(there)
 	now := s.now()
-	limit := now.UnixMicro()
-	var c []int64
-	for text := range strings.FieldsFuncSeq(bound.String(), func(r rune) bool { return r == ',' }) {
-		n, _ := strconv.ParseInt(text, 10, 64)
-		c = append(c, n)
-	}
-	if len(c) > 0 {
-		limit = min(limit, c[0])
-	}
-	if len(c) == 3 && ttl.Microseconds() > c[2] {
-		limit = min(limit, c[1])
-	}
 	time.Sleep(back)
-	_, reported = s.observe(bound.sent, time.Duration(now.UnixNano()))
-	return expiry.UnixMicro() <= limit, reported
+	gain := s.observe(newReading(bound.sent, localTime(), now))
+	return decode(bound).ended(now, expiry, ttl), gain > 0
+}
+
+// wireBound is a bound as a script sees it.
+type wireBound []int64
+
+func decode(b Bound) (values wireBound) {
+	for text := range strings.FieldsFuncSeq(b.String(), func(r rune) bool { return r == ',' }) {
+		n, _ := strconv.ParseInt(text, 10, 64)
+		values = append(values, n)
+	}
+	return values
+}
+
+// ended is the rule of the Lua and SQL scripts.
+func (w wireBound) ended(now, expiry time.Time, ttl time.Duration) bool {
+	limit := now.UnixMicro()
+	if len(w) > 0 {
+		limit = min(limit, w[0])
+	}
+	levels := len(w) / 2
+	for i := 0; i < levels && ttl.Microseconds() > w[2+i]; i++ {
+		if i == levels-1 {
+			limit = min(limit, w[1])
+		} else {
+			limit = min(limit, w[2+levels+i])
+		}
+	}
+	return expiry.UnixMicro() <= limit
 }
 
 func (s *server) ping() (reported bool) {
@@ -87,42 +102,37 @@ func TestLeaseEndsOnTime(t *testing.T) {
 	}
 }
 
-// With any steps and delays, a lease is short by no more than the error of the samples. It
-// ends at the latest one TTL after the last step was noticed.
-func TestRandomSteps(t *testing.T) {
-	const maxDelay = 20 * time.Millisecond
-	for seed := range uint64(300) {
+func TestFastClockIsReportedOnce(t *testing.T) {
+	for gain, want := range map[time.Duration]int{time.Millisecond: 0, 83 * time.Millisecond: 1} {
 		synctest.Test(t, func(t *testing.T) {
-			random := rand.New(rand.NewPCG(seed, 0))
-			upTo := func(d time.Duration) time.Duration {
-				return time.Duration(random.Int64N(int64(d))).Truncate(time.Microsecond)
-			}
-			s := &server{}
-			s.ping()
-			for range 10 {
-				ttl := time.Second + upTo(time.Minute)
-				end, expiry := time.Now().Add(ttl), s.now().Add(ttl)
-				latestEnd := end
-				for ended := false; !ended; {
-					time.Sleep(upTo(ttl / 4))
-					stepped := random.IntN(8) == 0
-					if stepped {
-						s.offset += minStep + 2*maxDelay + upTo(1<<random.IntN(48)+time.Microsecond)
-					}
-					sent := time.Now()
-					ended, _ = s.ended(expiry, ttl, upTo(maxDelay), upTo(maxDelay))
-					if ended && time.Until(end) > maxDelay {
-						t.Fatalf("seed %d: the lease ends %v early", seed, time.Until(end))
-					}
-					if !ended && !sent.Before(latestEnd) {
-						t.Fatalf("seed %d: the lease outlasts its end by %v", seed, sent.Sub(latestEnd))
-					}
-					if stepped {
-						latestEnd = time.Now().Add(ttl)
-					}
+			var s server
+			reports := 0
+			for range 1000 {
+				time.Sleep(time.Second)
+				s.offset += gain
+				if s.ping() {
+					reports++
 				}
 			}
+			if reports != want {
+				t.Errorf("gaining %v each second: %d reports, want %d", gain, reports, want)
+			}
 		})
+	}
+}
+
+// Each request carries the bound, so ordinary drift must add nothing to it.
+func TestBoundStaysSmall(t *testing.T) {
+	for gain, most := range map[time.Duration]int{time.Millisecond: 0, 100 * time.Millisecond: 64} {
+		var c Clock
+		var now, offset time.Duration
+		for ; now < 3*time.Hour; now += time.Second {
+			offset += gain
+			c.observe(newReading(now, now, epoch.Add(now+offset)))
+		}
+		if levels := len(c.bound(now).earlier); levels > most || len(c.past) > 64 {
+			t.Errorf("gaining %v each second: %d levels from %d periods", gain, levels, len(c.past))
+		}
 	}
 }
 
@@ -157,14 +167,14 @@ func TestOnlyStepsAreReported(t *testing.T) {
 	}
 }
 
-// A response from before a step that arrives after it must not undo it.
+// A response from before a step back that arrives after it must not undo it.
 func TestOvertakenResponse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &server{}
 		s.ping()
 		slow, read := s.Bound(), s.now()
 		time.Sleep(time.Second)
-		s.offset = time.Hour
+		s.offset = -time.Hour
 		s.ping()
 		s.Observe(slow, read)
 		if got := s.Bound().Latest(); !got.Equal(s.now()) {

@@ -34,7 +34,7 @@ func (c *localClock) now() time.Duration {
 	lead := now.Round(0).Sub(c.base) - awake
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.read || (lead-c.lead).Abs() > minStep/2 {
+	if !c.read || (lead-c.lead).Abs() > resolution/2 {
 		c.slept, c.lead, c.read = c.suspended(), lead, true
 	}
 	return awake + c.slept

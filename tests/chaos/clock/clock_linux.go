@@ -17,8 +17,8 @@ type Clock struct {
 	shared *offsets
 }
 
-// offsets is the layout of the shared file, in seconds.
-type offsets struct{ current, used atomic.Int64 }
+// offsets is the layout of the shared file. current and used are in seconds.
+type offsets struct{ current, used, nanos atomic.Int64 }
 
 // New creates a clock for a process of the user uid. [Install] must have
 // prepared dir. The clock stays mapped until this process exits.
@@ -46,6 +46,9 @@ func (c *Clock) Attach(cmd *exec.Cmd) {
 
 // Step moves the clock by whole seconds.
 func (c *Clock) Step(by time.Duration) { c.shared.current.Add(int64(by / time.Second)) }
+
+// Nudge moves the clock forward by any positive duration. It has no effect on a Go program.
+func (c *Clock) Nudge(by time.Duration) { c.shared.nanos.Add(int64(by)) }
 
 // Observed reports whether the process has read the clock since the last step.
 func (c *Clock) Observed() bool { return c.shared.used.Load() == c.shared.current.Load() }

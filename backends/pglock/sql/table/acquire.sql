@@ -160,7 +160,7 @@ BEGIN
 		END IF;
 		remaining := h.expires - t;
 		IF remaining <= 0 THEN
-			remaining := least(h.ttl, h.expires - least(t, c[1], CASE WHEN h.ttl > c[3] THEN c[2] END));
+			remaining := least(h.ttl, h.expires - least(t, BOUND_TIME(h.ttl)));
 		END IF;
 	END IF;
 	PERFORM dlm.save_v1(before, k, t, p_kept);

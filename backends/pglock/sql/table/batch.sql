@@ -66,7 +66,7 @@ BEGIN
 		FROM unnest(keys, owners, ttls, names, groups) WITH ORDINALITY AS u(key, owner, ttl, manager, party, place)),
 	free AS MATERIALIZED (
 		SELECT a.* FROM asked a JOIN dlm.keys x ON x.key = a.key
-		WHERE NOT x.waiting AND NOT x.many AND (x.owner IS NULL OR x.expires <= least(t, c[1], CASE WHEN x.ttl > c[3] THEN c[2] END))
+		WHERE NOT x.waiting AND NOT x.many AND (x.owner IS NULL OR x.expires <= least(t, BOUND_TIME(x.ttl)))
 		FOR UPDATE OF x SKIP LOCKED)
 	UPDATE dlm.keys x SET
 		last = dlm.number_v1(x.last, t), token = dlm.number_v1(x.last, t),

@@ -5,6 +5,7 @@
 -- Status 6 says that a grant has expired by the clock, but not by the client's bound. Either the
 -- request is late, or the clock has just been set forward. Renewing in the first case would
 -- block the key for a holder that has given up. The client knows which when it repeats.
+-- A grant is renewed if the gain that the client already knows explains its expiry.
 --
 -- Clients read the revision of all function bodies from the source of this one. A mark in
 -- a table would survive when the SQL of an older release replaces them.
@@ -12,7 +13,7 @@ CREATE OR REPLACE FUNCTION dlm.extend_v1(
 	p_keys text[], p_owners text[], p_tokens text[], p_ttls text[], p_kept bigint
 ) RETURNS int[] LANGUAGE plpgsql SET enable_seqscan = off SET enable_bitmapscan = off SET lock_timeout = '4s' AS $$
 DECLARE
-	revision CONSTANT int := 3;
+	revision CONSTANT int := 4;
 
 	c       bigint[] := string_to_array(current_setting('dlm_clock.bound', true), ',');
 	r       record;
@@ -49,7 +50,7 @@ BEGIN
 			expires = greatest(t + r.ttl, least(x.expires, t + x.ttl)),
 			stays = dlm.stays_v1(x.stays, t, greatest(r.ttl, least(x.expires - t, x.ttl)) + p_kept)
 		WHERE x.key = r.key AND x.owner = r.owner AND x.token = r.token
-			AND x.expires > least(t, CASE WHEN x.ttl > c[3] THEN c[2] END);
+			AND x.expires > t - coalesce(c[1] - BOUND_TIME(x.ttl), 0);
 		IF FOUND THEN
 			answers[r.n] := 1;
 			CONTINUE;
@@ -57,7 +58,7 @@ BEGIN
 		SELECT * INTO k FROM dlm.keys x WHERE x.key = r.key;
 		IF NOT FOUND THEN
 			CONTINUE;
-		ELSIF k.owner = r.owner AND k.token = r.token AND k.expires > c[1] THEN
+		ELSIF k.owner = r.owner AND k.token = r.token AND k.expires > BOUND_TIME(k.ttl) THEN
 			answers[r.n] := 6;
 		ELSIF k.owner IS NOT NULL AND k.expires > t THEN
 			answers[r.n] := 2;
@@ -66,12 +67,12 @@ BEGIN
 				ttl = CASE WHEN t + r.ttl >= least(x.expires, t + x.ttl) THEN r.ttl ELSE x.ttl END,
 				expires = greatest(t + r.ttl, least(x.expires, t + x.ttl))
 			WHERE x.key = r.key AND x.owner = r.owner AND x.token = r.token
-				AND x.expires > least(t, CASE WHEN x.ttl > c[3] THEN c[2] END);
+				AND x.expires > t - coalesce(c[1] - BOUND_TIME(x.ttl), 0);
 			IF FOUND THEN
 				answers[r.n] := 1;
 				unsaved := k;
 			ELSIF EXISTS (
-				SELECT FROM dlm.holds x WHERE x.key = r.key AND x.owner = r.owner AND x.token = r.token AND x.expires > c[1])
+				SELECT FROM dlm.holds x WHERE x.key = r.key AND x.owner = r.owner AND x.token = r.token AND x.expires > BOUND_TIME(x.ttl))
 			THEN
 				answers[r.n] := 6;
 			ELSIF EXISTS (SELECT FROM dlm.holds x WHERE x.key = r.key AND x.expires > t) THEN

@@ -18,17 +18,17 @@ BEGIN
 	WITH used AS (
 		SELECT x.* FROM dlm.keys x
 		WHERE x.key >= p_from AND x.key < coalesce(p_to, decode('ff', 'hex')) AND x.key > p_after AND (
-			x.owner IS NOT NULL AND x.expires > least(t, c[1], CASE WHEN x.ttl > c[3] THEN c[2] END)
+			x.owner IS NOT NULL AND x.expires > least(t, BOUND_TIME(x.ttl))
 			OR x.many AND EXISTS (
-				SELECT FROM dlm.holds h WHERE h.key = x.key AND h.expires > least(t, c[1], CASE WHEN h.ttl > c[3] THEN c[2] END) OFFSET 0)
+				SELECT FROM dlm.holds h WHERE h.key = x.key AND h.expires > least(t, BOUND_TIME(h.ttl)) OFFSET 0)
 			OR x.waiting AND EXISTS (SELECT FROM dlm.tickets s WHERE s.key = x.key AND s.expires > t OFFSET 0))
 		ORDER BY x.key LIMIT p_limit)
 	SELECT x.key, 'h', x.token, x.owner, x.mode::int, x.permits, x.ttl, t - x.since, least(greatest(x.expires - t, 1), x.ttl)
-	FROM used x WHERE x.owner IS NOT NULL AND x.expires > least(t, c[1], CASE WHEN x.ttl > c[3] THEN c[2] END)
+	FROM used x WHERE x.owner IS NOT NULL AND x.expires > least(t, BOUND_TIME(x.ttl))
 	UNION ALL
 	SELECT x.key, 'h', h.token, h.owner, x.mode::int, x.permits, h.ttl, t - h.since, least(greatest(h.expires - t, 1), h.ttl)
 	FROM used x JOIN dlm.holds h ON h.key = x.key
-	WHERE x.many AND h.expires > least(t, c[1], CASE WHEN h.ttl > c[3] THEN c[2] END)
+	WHERE x.many AND h.expires > least(t, BOUND_TIME(h.ttl))
 	UNION ALL
 	SELECT s.key, 'w', s.ticket, s.owner, s.mode::int, s.permits, s.ttl, t - s.since, least(s.expires - t, s.life)
 	FROM used x JOIN dlm.tickets s ON s.key = x.key WHERE x.waiting AND s.expires > t

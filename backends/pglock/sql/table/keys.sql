@@ -33,7 +33,7 @@ DECLARE
 	expired bigint;
 BEGIN
 	IF k.owner IS NOT NULL THEN
-		IF k.expires <= least(t, c[1], CASE WHEN k.ttl > c[3] THEN c[2] END) THEN
+		IF k.expires <= least(t, BOUND_TIME(k.ttl)) THEN
 			k.owner := NULL;
 		ELSIF k.expires - t > k.ttl THEN
 			k.expires := t + k.ttl;
@@ -41,7 +41,7 @@ BEGIN
 	END IF;
 	IF k.many THEN
 		DELETE FROM dlm.holds h
-		WHERE h.key = k.key AND h.expires <= t AND h.expires <= least(t, c[1], CASE WHEN h.ttl > c[3] THEN c[2] END);
+		WHERE h.key = k.key AND h.expires <= t AND h.expires <= least(t, BOUND_TIME(h.ttl));
 		GET DIAGNOSTICS expired = ROW_COUNT;
 		IF expired > 0 THEN
 			k.token := k.token - expired;
@@ -93,7 +93,7 @@ BEGIN
 		SELECT s.ctid FROM dlm.tickets s WHERE s.dies <= t ORDER BY s.dies LIMIT portion FOR UPDATE SKIP LOCKED));
 	-- After a second, no cached number of holders includes an expired row.
 	DELETE FROM dlm.holds WHERE ctid = ANY (ARRAY(
-		SELECT h.ctid FROM dlm.holds h WHERE h.expires <= t - 1000000 AND h.expires <= least(t, c[1], CASE WHEN h.ttl > c[3] THEN c[2] END)
+		SELECT h.ctid FROM dlm.holds h WHERE h.expires <= t - 1000000 AND h.expires <= least(t, BOUND_TIME(h.ttl))
 		ORDER BY h.expires LIMIT portion FOR UPDATE SKIP LOCKED));
 	IF NOT EXISTS (SELECT FROM dlm.keys k WHERE k.stays <= t) THEN
 		RETURN;
@@ -103,7 +103,7 @@ BEGIN
 		WITH gone AS (
 			DELETE FROM dlm.keys WHERE key = ANY (ARRAY(
 				SELECT k.key FROM dlm.keys k
-				WHERE k.stays <= t AND (k.owner IS NULL OR k.expires <= least(t, c[1], CASE WHEN k.ttl > c[3] THEN c[2] END))
+				WHERE k.stays <= t AND (k.owner IS NULL OR k.expires <= least(t, BOUND_TIME(k.ttl)))
 					AND NOT EXISTS (SELECT FROM dlm.tickets s WHERE s.key = k.key)
 					AND NOT EXISTS (SELECT FROM dlm.holds h WHERE h.key = k.key)
 				ORDER BY k.stays LIMIT portion FOR UPDATE OF k SKIP LOCKED))

@@ -6,15 +6,10 @@
 -- row and the caller's own rows. A time from before a wait can be older than that of the
 -- key's last change. That looks like a clock that was set back, and would shorten a lease.
 --
--- The clock may also have been set forward. A client therefore puts its bound on the clock
--- into the setting dlm_clock.bound, which functions read as the array c:
---
---   c[1]  the latest time that the client expects
---   c[2]  the time without the steps that the client has noticed, if there are any
---   c[3]  how long ago it noticed the last one
---
--- A grant has ended once it has expired by t and by c[1]. If its TTL is longer than c[3], it
--- can predate the step, and must also have expired by c[2]. Older clients set no bound.
+-- The clock may also have gained time. A client therefore puts its bound on the clock into
+-- the setting dlm_clock.bound, which functions read as the array c. The bound gives a time
+-- for each TTL; see boundTimeSQL in package pglock. A grant has ended once it has expired by
+-- t and by that time. Older clients set no bound.
 
 -- One row per key that is or was in use.
 --

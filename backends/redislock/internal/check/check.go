@@ -111,7 +111,7 @@ func (c *Checker) Run(ctx context.Context) {
 		c.flushes(ctx)
 	}
 	if len(c.clocks) > 0 {
-		c.ok(checkClock, "%s this machine's clock (±%v); locks do not depend on that", ahead(c.clocks[0].offset), rounded(c.clocks[0].margin))
+		c.Clock(ctx, c.readTime)
 	}
 	c.replicas(ctx)
 }

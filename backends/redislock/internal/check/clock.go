@@ -20,18 +20,24 @@ type clockReading struct {
 	offset, margin time.Duration
 }
 
+func (c *Checker) readTime(ctx context.Context) (time.Time, error) {
+	value, err := c.Command(ctx, "time")
+	reply := server.NewReply(value)
+	now := time.Unix(reply.Int(), reply.Int()*1000)
+	return now, cmp.Or(err, reply.Err())
+}
+
 // readClock returns the quickest of three readings. The margin is also set on failure.
 func (c *Checker) readClock(ctx context.Context) (clockReading, error) {
 	best := clockReading{server: c.Server, margin: math.MaxInt64}
 	for range 3 {
 		start := time.Now()
-		value, err := c.Command(ctx, "time")
-		margin, reply := time.Since(start)/2, server.NewReply(value)
-		now := time.Unix(reply.Int(), reply.Int()*1000)
+		now, err := c.readTime(ctx)
+		margin := time.Since(start) / 2
 		if margin < best.margin {
 			best.offset, best.margin = now.Sub(start.Add(margin)), margin
 		}
-		if err := cmp.Or(err, reply.Err()); err != nil {
+		if err != nil {
 			return best, err
 		}
 	}
@@ -62,13 +68,6 @@ func (c *Checker) compareClocks() {
 		"run chrony or another NTP service on both, and check that it is synchronized (chronyc tracking)",
 		"the clock of %s is %v ahead of that of %s (±%v): after a failover or a move between them locks end that much too early or too late",
 		fast.server, rounded(skew), slow.server, rounded(margin))
-}
-
-func ahead(d time.Duration) string {
-	if d < 0 {
-		return rounded(-d).String() + " behind"
-	}
-	return rounded(d).String() + " ahead of"
 }
 
 // rounded keeps about three digits.

@@ -10,7 +10,7 @@
 #include <time.h>
 #include <unistd.h>
 
-static volatile struct { int64_t offset, used; } *shared;
+static volatile struct { int64_t offset, used, nanos; } *shared;
 static int (*original)(clockid_t, struct timespec *);
 
 __attribute__((constructor)) static void map_offset(void) {
@@ -28,7 +28,9 @@ int clock_gettime(clockid_t id, struct timespec *now) {
 	int result = original ? original(id, now) : syscall(SYS_clock_gettime, id, now);
 	if (shared && (id == CLOCK_REALTIME || id == CLOCK_REALTIME_COARSE)) {
 		int64_t offset = shared->offset;
-		now->tv_sec += offset;
+		int64_t nanos = now->tv_nsec + shared->nanos;
+		now->tv_sec += offset + nanos / 1000000000;
+		now->tv_nsec = nanos % 1000000000;
 		if (shared->used != offset) shared->used = offset;
 	}
 	return result;

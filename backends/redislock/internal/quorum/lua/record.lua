@@ -60,9 +60,11 @@ end
 
 -- Keeps the record for retention after its grant has expired and the clock has passed
 -- its last token. Older clients do not read the marks, and depend on the latter.
+-- A fast clock gains up to a tenth of the TTL, so a held record is kept for at least that.
 local function keep(lock, retention)
   local needed = math.max(now, lock.last, lock.owner and lock.expires or 0)
-  call('PEXPIRE', lock.key, decimal(retention + math.ceil((needed - now) / 1000)))
+  local margin = math.max(retention + 0, lock.owner and lock.ttl / 10000 or 0)
+  call('PEXPIRE', lock.key, decimal(margin + math.ceil((needed - now) / 1000)))
 end
 
 -- Keeps the record, and its last token for after that.
