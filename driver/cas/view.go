@@ -74,7 +74,7 @@ func (b *Backend) newView(rec Record, asked time.Duration, previous *view) (_ *v
 	for i := range v.Grants {
 		e := &v.Grants[i]
 		_, timed := known[e.Serial]
-		left := b.spared(*e, rec.Written)
+		left := b.sparedAsOf(*e, rec.Written)
 		if !timed && left > 0 {
 			e.deadline = max(e.deadline, v.seen+left)
 		}

@@ -61,15 +61,15 @@ var clockMutants = []mutant{
 	{
 		name: "clock/cas-takes-the-ttl-for-the-timer",
 		file: "driver/cas/clock.go",
-		old:  "length := e.Span",
-		new:  "length := max(e.TTL, e.Left)",
+		old:  "e.timer, e.Span",
+		new:  "e.timer, max(e.TTL, e.Left)",
 		pkg:  "./driver/cas", test: "^TestTimerLongerThanItsTTLSurvivesAStep$",
 	},
 	{
 		name: "clock/cas-spares-for-the-whole-hold",
 		file: "driver/cas/clock.go",
-		old:  "length = e.Left",
-		new:  "length = e.Span",
+		old:  "e.timer, e.Left",
+		new:  "e.timer, e.Span",
 		pkg:  "./driver/cas", test: "^TestCorrectionsOfTheStoreClock$",
 	},
 	{
