@@ -22,8 +22,15 @@
 // a free key is granted. slow_states_test.go has their states, and slow_stores_test.go
 // their stores. TestOverloads adds cases with thousands of locks or callers.
 //
+// The rows under "modes" have a cell for each way to hold locks in modes_test.go: 30 readers,
+// 30 permits, 1,000 keys in one process, an election, a shard group and a takeover. Each
+// holder and rival has its own manager with default settings. The states are the slow ones,
+// a failover, and steps of the server's clock. For a TTL in the state, no holder may lose
+// its lock and no rival may get it. Then the holders leave, and the rivals must be served.
+//
 // To run one row or cell:
 //
 //	scripts/go-test.sh -v -run 'TestFaultTable/^redis$/frozen/Release' ./tests/faulttable
 //	scripts/go-test.sh -v -run 'TestFaultTable/slow/^redis$/delayed' ./tests/faulttable
+//	scripts/go-test.sh -v -run 'TestFaultTable/modes/^redis$/clock/readers' ./tests/faulttable
 package faulttable

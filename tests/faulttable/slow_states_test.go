@@ -18,6 +18,8 @@ type slowState struct {
 	prepare func(*testing.T, *route) (begin func())
 	// refuses means that the store turns new work away, so a free key need not be granted.
 	refuses bool
+	// outage is how long the store serves nothing.
+	outage time.Duration
 }
 
 const (
@@ -29,7 +31,7 @@ var (
 	// Every response takes responseDelay.
 	delayed = &slowState{name: "delayed", prepare: func(_ *testing.T, r *route) func() { return r.delay }}
 	// Nothing is answered for stallTime, and then everything is.
-	stalled = &slowState{name: "stalled", prepare: func(_ *testing.T, r *route) func() { return r.stall }}
+	stalled = &slowState{name: "stalled", outage: stallTime, prepare: func(_ *testing.T, r *route) func() { return r.stall }}
 	// Another client offers more Lists or acquisitions than the store can serve.
 	floodOfReads        = &slowState{name: "flood-of-reads", prepare: flood(listAll)}
 	floodOfAcquisitions = &slowState{name: "flood-of-acquisitions", prepare: flood(lockAndRelease)}
@@ -38,7 +40,7 @@ var (
 		return func() { r.eachProxy((*servers.Proxy).RefuseNew) }
 	}}
 	// For stallTime, the server refuses requests and asks for a pause longer than the TTL.
-	throttled = &slowState{name: "throttled", refuses: true, prepare: func(t *testing.T, r *route) func() { return r.throttle(t) }}
+	throttled = &slowState{name: "throttled", outage: stallTime, refuses: true, prepare: func(t *testing.T, r *route) func() { return r.throttle(t) }}
 
 	slowStates = []*slowState{delayed, stalled, floodOfReads, floodOfAcquisitions, noNewConnections, throttled}
 )
@@ -80,12 +82,12 @@ func flood(call floodCall) func(*testing.T, *route) func() {
 		t.Cleanup(callers.Wait)
 		t.Cleanup(stop)
 		return func() {
-			r.limit(floodCapacity)
+			r.limit(floodCapacity * r.floodScale)
 			for i := range floodCallers {
 				callers.Go(func() {
 					for ctx.Err() == nil {
 						call(ctx, m, prefix, i)
-						time.Sleep(floodPause)
+						time.Sleep(floodPause / time.Duration(r.floodScale))
 					}
 				})
 			}
@@ -103,11 +105,13 @@ type route struct {
 	// throttle may replace open. It returns the function that begins the state.
 	throttle      func(*testing.T) func()
 	notApplicable map[*slowState]string
+	// floodScale multiplies both the capacity of a flooded store and the rate of the flood.
+	floodScale int
 }
 
 // through returns a route on which the proxies make the faults.
 func through(open, direct opener, proxies ...*servers.Proxy) *route {
-	r := &route{open: open, direct: direct, proxies: proxies}
+	r := &route{open: open, direct: direct, proxies: proxies, floodScale: 1}
 	r.notApplicable = map[*slowState]string{throttled: "the protocol has no response that asks for a pause"}
 	r.delay = func() { r.eachProxy(func(p *servers.Proxy) { p.Delay(servers.Down, responseDelay) }) }
 	r.stall = func() {

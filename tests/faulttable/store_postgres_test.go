@@ -136,8 +136,12 @@ func (s *postgresStore) cutting(params string, f *fault) *fault {
 
 // overSQL opens managers with a *sql.DB each, and passes the function that closes it to opened.
 func (s *postgresStore) overSQL(params string, opened func(closeDB func())) opener {
+	return openOverSQL(s.url(params), opened)
+}
+
+func openOverSQL(url string, opened func(closeDB func())) opener {
 	return func(_ context.Context, cfg *dlm.LockConfig) (*dlm.Manager, error) {
-		db, err := sql.Open("pgx", s.url(params))
+		db, err := sql.Open("pgx", url)
 		if err != nil {
 			return nil, err
 		}

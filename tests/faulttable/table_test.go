@@ -51,6 +51,7 @@ func TestFaultTable(t *testing.T) {
 	table = t
 	t.Cleanup(func() { t.Logf("%d cells ran, and %d do not apply", cellsRun.Swap(0), cellsNotApplicable.Swap(0)) })
 	t.Run("slow", runSlowRows)
+	t.Run("modes", runModeRows)
 	for _, store := range slices.Sorted(maps.Keys(stores)) {
 		for _, r := range stores[store] {
 			name := r.state.name
