@@ -11,6 +11,9 @@ import (
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
+// MariaDB times its writes by the wall clock, and without this would abort when that steps forward.
+const mariaDBPatience = "--loose-innodb-fatal-semaphore-wait-threshold=4294967295"
+
 // mysqlPrimary is the server that clients use, and has the faults that act on it.
 type mysqlPrimary struct {
 	env     *Env
@@ -21,10 +24,8 @@ type mysqlPrimary struct {
 // default of 10 s. The replica is never promoted.
 func mysqlWith(start func(servers.TB, ...string) *servers.MySQL) func(*Env) *Deployment {
 	return func(e *Env) *Deployment {
-		// MariaDB times its writes by the wall clock, and would abort when that steps forward.
-		const patient = "--loose-innodb-fatal-semaphore-wait-threshold=4294967295"
-		p := &mysqlPrimary{e, start(e, append([]string{patient}, servers.SemiSync...)...)}
-		replica := start(e, patient, "--read-only")
+		p := &mysqlPrimary{e, start(e, append([]string{mariaDBPatience}, servers.SemiSync...)...)}
+		replica := start(e, mariaDBPatience, "--read-only")
 		replica.Follow(p.primary)
 		p.createSchema()
 		d := p.deployment()
@@ -68,6 +69,18 @@ func (p *mysqlPrimary) refuse() (accept func()) {
 		_, _ = p.primary.Do(ctx, "KILL "+row[0]) // the session may have ended
 	}
 	return func() { p.setPassword(password) }
+}
+
+// cancelCommits kills the clients' statements that wait for a replica.
+func (p *mysqlPrimary) cancelCommits() (stop func()) {
+	primary := p.primary
+	return keepCancelling(p.env, func(ctx context.Context) (int, error) {
+		waiting, err := primary.Do(ctx, "SELECT id FROM information_schema.processlist WHERE user = '"+user+"' AND state LIKE '%semi-sync ACK%'")
+		for _, row := range waiting {
+			_, _ = primary.Do(ctx, "KILL QUERY "+row[0]) // the session may have ended
+		}
+		return len(waiting), err
+	})
 }
 
 // connect opens a pool of one connection to the primary. Closing it ends its locks.

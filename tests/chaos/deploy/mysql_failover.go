@@ -4,9 +4,6 @@ package deploy
 
 import (
 	"context"
-	"database/sql"
-	"errors"
-	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -25,7 +22,7 @@ const (
 	primaryVariable = "DLM_CHAOS_MYSQL_PRIMARY"
 )
 
-// ResolveMySQLPrimary lets this process find the primary of the deployment mysql-failover.
+// ResolveMySQLPrimary lets this process find the primary of mysql-failover or mariadb-failover.
 // A proxy would hide from the network's faults which client talks to which server.
 func ResolveMySQLPrimary() {
 	path := os.Getenv(primaryVariable)
@@ -55,15 +52,32 @@ type mysqlNode struct {
 	dataDir string
 }
 
+const semiSyncTimeout = "259200000" // three days, in milliseconds
+
 func startMySQLFailover(e *Env) *Deployment {
+	return startMySQLCluster(e, servers.StartMySQL,
+		"--rpl-semi-sync-source-wait-point=AFTER_SYNC", "--rpl-semi-sync-source-timeout="+semiSyncTimeout)
+}
+
+// startMariaDBFailover keeps MariaDB's default wait point, AFTER_COMMIT, at which other sessions
+// see a commit before a replica has it.
+func startMariaDBFailover(e *Env) *Deployment {
+	return startMySQLCluster(e, servers.StartMariaDB, mariaDBPatience,
+		"--log-bin=binlog", "--sync-binlog=1", "--log-slave-updates", "--rpl-semi-sync-master-timeout="+semiSyncTimeout,
+		// A primary that restarts as a semi-synchronous replica truncates its binary log.
+		"--rpl-semi-sync-slave-enabled=OFF", "--skip-slave-start")
+}
+
+func startMySQLCluster(e *Env, start func(servers.TB, ...string) *servers.MySQL, settings ...string) *Deployment {
 	c := &mysqlCluster{mysqlPrimary: mysqlPrimary{env: e}}
 	for range 3 {
-		s := servers.StartMySQL(e, "--read-only", "--rpl-semi-sync-source-wait-point=AFTER_SYNC", "--rpl-semi-sync-source-timeout=259200000")
+		s := start(e, append(settings, "--read-only")...)
 		c.nodes = append(c.nodes, &mysqlNode{s, c, s.MustDo("SELECT @@datadir")[0][0]})
 	}
 	c.primary = c.nodes[0].MySQL
 	for _, n := range c.replicas() {
 		n.Follow(c.primary)
+		n.reconnect()
 	}
 	c.openPrimary()
 	c.createSchema()
@@ -73,6 +87,7 @@ func startMySQLFailover(e *Env) *Deployment {
 	d.Leader = func(int) Node { return c.leader() }
 	d.Settle = c.settle
 	d.Promote = c.promote
+	d.CancelCommits = c.cancelCommits
 	d.Switchover = c.switchover
 	return d
 }
@@ -84,6 +99,8 @@ func (n *mysqlNode) Restart() {
 	n.MySQL.Restart()
 	if n.isPrimary() {
 		n.cluster.openPrimary()
+	} else {
+		n.reconnect()
 	}
 }
 
@@ -97,21 +114,38 @@ func (c *mysqlCluster) replicas() []*mysqlNode {
 
 // openPrimary lets the primary accept writes, and publishes its address.
 func (c *mysqlCluster) openPrimary() {
-	c.primary.MustDo("SET GLOBAL rpl_semi_sync_source_enabled = ON; SET GLOBAL read_only = OFF")
+	semiSync := "rpl_semi_sync_source_enabled"
+	if c.primary.MariaDB {
+		semiSync = "rpl_semi_sync_master_enabled"
+	}
+	c.primary.MustDo("SET GLOBAL " + semiSync + " = ON; SET GLOBAL read_only = OFF")
 	path := filepath.Join(c.env.Dir, "mysql-primary")
 	c.env.Must(os.WriteFile(path+".new", []byte(c.primary.Addr()), 0o644))
 	c.env.Must(os.Rename(path+".new", path))
 	c.env.Must(os.Setenv(primaryVariable, path))
 }
 
-// settle reconnects the replicas, and polls them. A wait inside the server would time out at
-// once after its clock has been stepped back.
+// settle reconnects the replicas, and waits for them.
 func (c *mysqlCluster) settle() {
 	for _, n := range c.replicas() {
-		n.MustDo("STOP REPLICA; START REPLICA")
-		caughtUp := "SELECT GTID_SUBSET('" + c.primary.MustDo("SELECT @@gtid_executed")[0][0] + "', @@gtid_executed)"
-		servers.Until(c.env, n.Addr()+" catches up", func() bool { return n.MustDo(caughtUp)[0][0] == "1" })
+		n.reconnect()
+		n.awaitPrimary()
 	}
+}
+
+// reconnect restarts the replication, in semi-synchronous mode.
+func (n *mysqlNode) reconnect() {
+	if n.MariaDB {
+		n.MustDo("SET GLOBAL rpl_semi_sync_slave_enabled = ON")
+	}
+	n.MustDo("STOP REPLICA; START REPLICA")
+}
+
+// awaitPrimary polls until a replica has caught up. A wait inside the server would time out at
+// once after its clock has been stepped back.
+func (n *mysqlNode) awaitPrimary() {
+	position := n.cluster.primary.Position()
+	servers.Until(n.cluster.env, n.Addr()+" catches up", func() bool { return n.HasApplied(position) })
 }
 
 // promote picks the replica with the most transactions, which has every acknowledged commit.
@@ -119,10 +153,10 @@ func (c *mysqlCluster) settle() {
 func (c *mysqlCluster) promote() (rejoin func()) {
 	old, replicas := c.leader(), c.replicas()
 	for _, n := range replicas {
-		n.MustDo("STOP REPLICA IO_THREAD")
+		n.Detach()
 	}
 	ahead, behind := replicas[0], replicas[1]
-	if ahead.MustDo(fmt.Sprintf("SELECT GTID_SUBSET('%s', '%s')", behind.drain(), ahead.drain()))[0][0] != "1" {
+	if !ahead.HasApplied(behind.Position()) {
 		ahead, behind = behind, ahead
 	}
 	ahead.MustDo("RESET REPLICA ALL")
@@ -139,48 +173,17 @@ func (c *mysqlCluster) switchover(int) (finish func()) {
 	return c.promote()
 }
 
-// drain applies what a replica has received, stops it, and returns all its transactions.
-func (n *mysqlNode) drain() (gtids string) {
-	received, err := n.receivedGTIDs()
-	n.cluster.env.Must(err)
-	return n.MustDo("DO WAIT_FOR_EXECUTED_GTID_SET('" + received + "'); STOP REPLICA; SELECT @@gtid_executed")[0][0]
-}
-
-// receivedGTIDs needs the names of the columns, since the server has no performance schema.
-func (n *mysqlNode) receivedGTIDs() (gtids string, err error) {
-	db, err := servers.OpenMySQL(n.DSN("test", "readTimeout="+stepTimeout.String()))
-	if err != nil {
-		return "", err
-	}
-	defer db.Close()
-	rows, err := db.QueryContext(context.Background(), "SHOW REPLICA STATUS")
-	if err != nil {
-		return "", err
-	}
-	defer rows.Close()
-	columns, err := rows.Columns()
-	if err != nil || !rows.Next() {
-		return "", errors.Join(errors.New("the server has no status as a replica"), err, rows.Err())
-	}
-	targets := make([]any, len(columns))
-	for i := range targets {
-		targets[i] = new(sql.NullString)
-	}
-	targets[slices.Index(columns, "Retrieved_Gtid_Set")] = &gtids
-	err = rows.Scan(targets...)
-	return gtids, err
-}
-
 // clone replaces the server's data with a snapshot of a replica. A former primary may have
 // commits that no replica has acknowledged.
 func (n *mysqlNode) clone(replica *mysqlNode) {
 	env := n.cluster.env
 	n.Kill()
 	env.Must(os.RemoveAll(n.dataDir))
+	replica.awaitPrimary() // the copy would skip the transactions that have its own server ID
 	replica.Pause()
 	err := os.CopyFS(n.dataDir, os.DirFS(replica.dataDir))
 	replica.Resume()
 	env.Must(err)
-	env.Must(os.Remove(filepath.Join(n.dataDir, "auto.cnf"))) // it has the server's UUID
+	env.Must(os.RemoveAll(filepath.Join(n.dataDir, "auto.cnf"))) // it has a MySQL server's UUID
 	n.Restart()
 }

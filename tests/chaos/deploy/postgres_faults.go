@@ -5,17 +5,11 @@ package deploy
 import (
 	"context"
 	"fmt"
-	"log"
-	"time"
 
 	"github.com/jackc/pgx/v5"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/go-dlm/dlm/tests/servers"
 )
-
-// cancelInterval is shorter than any timeout of the clients, so that they see the cancellation.
-const cancelInterval = 50 * time.Millisecond
 
 func (c *postgresCluster) setPassword(to string) {
 	c.primary.MustDo("postgres", fmt.Sprintf("alter role %s password '%s'", user, to))
@@ -65,30 +59,12 @@ func (c *postgresCluster) lockRows(choice int) (unlock func()) {
 
 func (c *postgresCluster) cancelCommits() (stop func()) {
 	conn, disconnect := c.connect(context.Background())
-	stopped := make(chan struct{})
-	var cancelled int64
-	var loop errgroup.Group
-	loop.Go(func() error {
-		for {
-			select {
-			case <-stopped:
-				return nil
-			case <-time.After(cancelInterval):
-			}
-			tag, err := conn.Exec(context.Background(), "select pg_cancel_backend(pid) from pg_stat_activity where wait_event = 'SyncRep'")
-			if err != nil {
-				return err
-			}
-			cancelled += tag.RowsAffected()
-		}
+	stopCancelling := keepCancelling(c.env, func(ctx context.Context) (int, error) {
+		tag, err := conn.Exec(ctx, "select pg_cancel_backend(pid) from pg_stat_activity where wait_event = 'SyncRep'")
+		return int(tag.RowsAffected()), err
 	})
 	return func() {
-		close(stopped)
-		c.env.Must(loop.Wait())
+		stopCancelling()
 		disconnect()
-		if cancelled == 0 {
-			c.env.Fatalf("no commit waited for a standby")
-		}
-		log.Printf("%d commits cancelled", cancelled)
 	}
 }

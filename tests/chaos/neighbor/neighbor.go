@@ -142,9 +142,5 @@ func (j job) start(open verify.Opener) (stopFunc, error) {
 	if j.Role != Bystander {
 		return flood(ctx, j)
 	}
-	client, err := open(ctx, verify.Target{URL: j.URL, TTL: TTL})
-	if err != nil {
-		return nil, err
-	}
-	return hold(ctx, client)
+	return hold(ctx, func() (verify.Client, error) { return open(ctx, verify.Target{URL: j.URL, TTL: TTL}) })
 }

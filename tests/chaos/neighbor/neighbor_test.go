@@ -36,6 +36,7 @@ func (b faultyBackend) Release(ctx context.Context, lease driver.Lease) error {
 }
 
 func TestBystanderCountsLostLocks(t *testing.T) {
+	const locks = bystanderLocks + bystanderReaders
 	down := errors.New("the store is down")
 	for _, tc := range []struct {
 		name            string
@@ -43,28 +44,27 @@ func TestBystanderCountsLostLocks(t *testing.T) {
 		lost            int
 	}{
 		{"healthy", nil, nil, 0},
-		{"renewals fail", down, nil, bystanderLocks},
-		{"the store has dropped the locks", nil, driver.ErrLost, bystanderLocks},
+		{"renewals fail", down, nil, locks},
+		{"the store has dropped the locks", nil, driver.ErrLost, locks},
 		{"only releases fail", nil, down, 0},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				backend, err := memlock.New(memlock.NewStore(), nil)
-				if err != nil {
-					t.Fatal(err)
-				}
-				client, err := verify.NewClient(faultyBackend{backend, tc.extend, tc.release})
-				if err != nil {
-					t.Fatal(err)
-				}
-				stop, err := hold(t.Context(), client)
+				store := memlock.NewStore()
+				stop, err := hold(t.Context(), func() (verify.Client, error) {
+					backend, err := memlock.New(store, nil)
+					if err != nil {
+						return nil, err
+					}
+					return verify.NewClient(faultyBackend{backend, tc.extend, tc.release})
+				})
 				if err != nil {
 					t.Fatal(err)
 				}
 				time.Sleep(2 * TTL)
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				defer cancel()
-				if got := stop(ctx); got.Total != bystanderLocks || got.Failed != tc.lost {
+				if got := stop(ctx); got.Total != locks || got.Failed != tc.lost {
 					t.Errorf("got %+v, want %d lost", got, tc.lost)
 				}
 			})
