@@ -70,10 +70,12 @@ func (t *failover) send(req *http.Request, agent int64) (*http.Response, error) 
 	if deadline, ok := ctx.Deadline(); ok && ctx.Value(urgentKey{}) != nil {
 		silence = min(maxUrgentSilence, time.Until(deadline)/8)
 	}
-	if blocking := req.URL.Query().Has("index"); !blocking {
-		defer time.AfterFunc(silence, func() { t.next(agent) }).Stop()
+	if blocking := req.URL.Query().Has("index"); blocking {
+		return t.transport.RoundTrip(req)
 	}
-	if t.reserve.serves(ctx) {
+	defer time.AfterFunc(silence, func() { t.next(agent) }).Stop()
+	if t.reserve.enter(ctx) {
+		defer t.reserve.leave()
 		return t.reserve.transport.RoundTrip(req)
 	}
 	return t.transport.RoundTrip(req)

@@ -4,71 +4,108 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"net/http/httptrace"
 	"sync"
+	"time"
 
 	"github.com/hashicorp/consul/api"
 )
 
-// reserve keeps one connection open for renewals and releases while the backend holds
-// locks. Other connections close when they are idle, and an agent at its limit accepts no more.
+// reserve keeps one connection for renewals and releases while the backend holds locks. Other
+// connections close when they are idle, and an agent at its limit accepts no more.
+//
+// Until a lock is held, the connection also serves other requests, one at a time. A holder
+// therefore keeps the connection on which it was granted, and never needs a new one.
 type reserve struct {
 	transport *http.Transport
 
-	mu    sync.Mutex
-	users int // sessions that hold locks
+	mu       sync.Mutex
+	users    int         // sessions that hold locks
+	requests int         // in flight
+	idle     *time.Timer // closes the connection if it has neither
 }
 
-// urgentKey marks the context of a request that may use the reserve.
+// urgentKey marks the context of a request that may always use the reserve.
 type urgentKey struct{}
 
 func newReserve(like *http.Transport) *reserve {
-	transport := like.Clone()
-	transport.MaxIdleConnsPerHost, transport.IdleConnTimeout = 1, 0
-	return &reserve{transport: transport}
+	r := &reserve{transport: like.Clone()}
+	r.transport.MaxIdleConnsPerHost, r.transport.IdleConnTimeout = 1, 0
+	r.idle = time.AfterFunc(idleConnTimeout, r.closeUnused)
+	return r
 }
 
-// openingKey marks the context of the request that opens the reserve.
-type openingKey struct{}
+// enter reports whether a request may use the reserve. It must then call leave.
+func (r *reserve) enter(ctx context.Context) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	admitted := r.requests == 0
+	if r.users > 0 {
+		admitted = ctx.Value(urgentKey{}) != nil
+	}
+	if admitted {
+		r.requests++
+	}
+	return admitted
+}
 
-// serves reports whether a request should use the reserve.
-func (r *reserve) serves(ctx context.Context) bool {
-	if ctx.Value(urgentKey{}) == nil {
-		return false
+func (r *reserve) leave() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.requests--
+	r.idle.Reset(idleConnTimeout)
+}
+
+// addUsers changes the number of users. It does nothing if r is nil.
+func (r *reserve) addUsers(n int) {
+	if r == nil {
+		return
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.users > 0 || ctx.Value(openingKey{}) != nil
+	r.users += n
+	r.idle.Reset(idleConnTimeout)
 }
 
-// add changes the number of users. The last one closes the connection.
-func (r *reserve) add(n int) {
+func (r *reserve) closeUnused() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.users += n
-	if r.users == 0 {
+	if r.users == 0 && r.requests == 0 {
 		r.transport.CloseIdleConnections()
 	}
 }
 
-// keepConnection opens the reserved connection, and keeps it until release is called. It
-// does nothing on the application's client.
-func (b *Backend) keepConnection(ctx context.Context) (release func(), _ error) {
-	if b.reserve == nil {
-		return func() {}, nil
-	}
-	ctx, cancel := context.WithTimeout(context.WithValue(ctx, openingKey{}, true), backgroundTimeout)
+// openForRenewals returns nil once renewals have a connection that a blocking query would not take.
+func (b *Backend) openForRenewals(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, backgroundTimeout)
 	defer cancel()
-	err := b.call(ctx, b.renewalSlots, func(ctx context.Context) error {
+	if b.reserve != nil {
+		return b.pingAgent(ctx)
+	}
+	// The application's client has one pool, so that needs two connections. Each of two
+	// requests keeps its own until the other has one too.
+	meeting := make(chan struct{})
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) {
+		select {
+		case meeting <- struct{}{}:
+		case <-meeting:
+		case <-time.After(sessionWatchDelay):
+		}
+	}})
+	other := make(chan error)
+	go func() { other <- b.pingAgent(ctx) }()
+	err := b.pingAgent(ctx)
+	return errors.Join(err, <-other)
+}
+
+// pingAgent returns nil if the agent accepts the connection of a renewal.
+func (b *Backend) pingAgent(ctx context.Context) error {
+	return b.call(ctx, b.renewalSlots, func(ctx context.Context) error {
 		var leader string
 		_, err := b.client.Raw().Query("/v1/status/leader", &leader, new(api.QueryOptions).WithContext(ctx))
-		if errors.As(err, new(api.StatusError)) {
+		if status, ok := errors.AsType[api.StatusError](err); ok && status.Code != http.StatusTooManyRequests {
 			return nil // a proxy may refuse this path, but the connection is open
 		}
 		return err
 	})
-	if err != nil {
-		return nil, err
-	}
-	b.reserve.add(1)
-	return func() { b.reserve.add(-1) }, nil
 }

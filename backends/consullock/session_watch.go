@@ -13,16 +13,19 @@ const sessionWatchDelay = 100 * time.Millisecond
 // watchSession detects that a session was destroyed, by its guard key. The query
 // occupies a connection, so it runs only for holders. Waiters find out when they poll.
 func (b *Backend) watchSession(s *session) {
-	for failures := 0; b.awaitHolder(s); {
-		// Renewals need a connection more than the watch does.
-		release, err := b.keepConnection(s.Context())
-		if err != nil {
-			failures++
-			_ = task.Sleep(s.Context(), pace.Retry(failures))
-			continue
-		}
+	for b.awaitHolder(s) {
+		b.reserve.addUsers(1)
+		b.awaitRenewalConnection(s)
 		b.watchWhileHeld(s)
-		release()
+		b.reserve.addUsers(-1)
+	}
+}
+
+// awaitRenewalConnection delays the watch, because renewals need a connection more than it does.
+func (b *Backend) awaitRenewalConnection(s *session) {
+	ctx := s.Context()
+	for failures := 1; ctx.Err() == nil && b.hasHolder(s) && b.openForRenewals(ctx) != nil; failures++ {
+		_ = task.Sleep(ctx, pace.Retry(failures))
 	}
 }
 

@@ -35,6 +35,7 @@ func (b *backend) enterAcquire(ctx context.Context) error {
 	if err := b.enter(ctx); err != nil {
 		return err
 	}
+	b.conns.openAhead()
 	return b.clock.refresh(ctx, b.queryText)
 }
 

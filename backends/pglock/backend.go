@@ -41,6 +41,9 @@ type backend struct {
 	acquires *batch.Sender[acquireCall, int64]
 	releases *batch.Sender[driver.Lease, bool]
 
+	// renewalUnanswered is set from when a renewal is sent until one gets a response.
+	renewalUnanswered atomic.Bool
+
 	sweepScheduled, sweeping atomic.Bool
 }
 
@@ -86,8 +89,9 @@ func New(pool *pgxpool.Pool, opts *Options) (*Backend, error) {
 		return nil, err
 	}
 	b := &Backend{backend: newBackend(o, newPgxPool(pool)), pool: pool}
-	b.conns.dedicated = &sidePool{application: pool, tasks: b.tasks, size: maxRenewalConns}
-	b.conns.spare = &sidePool{application: pool, tasks: b.tasks, size: 1}
+	b.conns.dedicated = &sidePool{application: newPgxPool(pool), tasks: b.tasks, size: maxRenewalConns}
+	b.conns.spare = &sidePool{application: newPgxPool(pool), tasks: b.tasks, size: 1}
+	b.conns.ahead = b.conns.dedicated
 	return b, nil
 }
 
@@ -100,11 +104,12 @@ func newOwning(pool *pgxpool.Pool, opts *Options) (*Backend, error) {
 	config := pool.Config()
 	b.owned = &ownedPool{
 		pgxPool:  newPgxPool(pool),
-		renewals: &sidePool{application: pool, tasks: b.tasks, size: maxRenewalConns},
+		renewals: &sidePool{application: newPgxPool(pool), tasks: b.tasks, size: maxRenewalConns},
 		keepOpen: config.MinConns+config.MinIdleConns > 0,
 		listener: &b.conns.listener,
 	}
 	b.conns.pool, b.conns.dedicated, b.conns.spare = b.owned, sharedRenewals{b.owned.renewals, b.owned}, nil
+	b.conns.ahead = nil
 	b.tasks.Go(func() { b.owned.trimWithoutListener(b.tasks.Context()) })
 	return b, nil
 }
@@ -126,10 +131,15 @@ func NewDB(db *sql.DB, opts *Options) (*DB, error) {
 	if o.RenewalDB == db {
 		return nil, pkg.Invalidf("Options.RenewalDB is db itself, must be a second *sql.DB")
 	}
-	b := &DB{backend: newBackend(o, &sqlPool{db: db}), db: db}
+	pool := &sqlPool{db: db, opts: &o}
+	b := &DB{backend: newBackend(o, pool), db: db}
 	if o.RenewalDB != nil {
 		b.conns.dedicated = &sqlPool{db: o.RenewalDB}
+	} else {
+		b.conns.dedicated = &sidePool{application: pool, tasks: b.tasks, size: maxRenewalConns}
+		b.conns.sharedFirst = true
 	}
+	b.conns.ahead = b.conns.dedicated
 	return b, nil
 }
 

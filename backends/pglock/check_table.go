@@ -37,11 +37,11 @@ func (b *backend) checkPooler(ctx context.Context, c *check) {
 // Check implements [driver.Checker]. It needs no permissions beyond those of locks.
 func (b *DB) Check(ctx context.Context) ([]driver.Finding, error) {
 	c := newCheck(&b.opts, b.queryText)
-	if b.opts.RenewalDB == nil && b.db.Stats().MaxOpenConnections > 0 {
-		c.Addf(checkRenewals, driver.SeverityWarning, renewalDBHint,
-			"renewals share a bounded database/sql pool: locks can expire while the application uses all its connections")
-	}
 	return c.run(ctx, b.tasks.Stopped(), func(s settings) {
+		if b.conns.onlyShared() && b.db.Stats().MaxOpenConnections > 0 {
+			c.Addf(checkRenewals, driver.SeverityWarning, renewalDBHint,
+				"renewals share a bounded database/sql pool: locks can expire while the application uses all its connections")
+		}
 		if !c.tableMode(ctx, s, false) {
 			return
 		}

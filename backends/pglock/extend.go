@@ -31,12 +31,20 @@ func (b *backend) sendRenewals(ctx context.Context, batch []driver.Renewal) ([]p
 	if err := b.enter(ctx); err != nil {
 		return nil, err
 	}
-	if b.conns.dedicated == nil && b.conns.pool.usage().limit == 1 {
+	if b.conns.onlyShared() && b.conns.pool.usage().limit == 1 {
 		// If the only connection is dead, the manager's next attempt needs its place.
 		var cancel context.CancelFunc
 		ctx, cancel = task.HalfOf(ctx)
 		defer cancel()
 	}
+	// If the connection is silently dead, the repetition pings the others.
+	if !b.renewalUnanswered.Swap(true) {
+		ctx = context.WithValue(ctx, skipPingKey{}, true)
+	}
 	args := pgsql.Lists(batch, func(r driver.Renewal) []string { return append(leaseArgs(r.Lease), pgsql.Micros(r.Lease.TTL)) })
-	return b.execVia(ctx, b.conns.getForRenewal, request{sql: b.st.extend, args: args})
+	rows, err := b.execVia(ctx, b.conns.getForRenewal, request{sql: b.st.extend, args: args})
+	if err == nil {
+		b.renewalUnanswered.Store(false)
+	}
+	return rows, err
 }

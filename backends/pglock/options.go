@@ -33,9 +33,10 @@ type Options struct {
 	// between 10ms and 1m. Defaults to 500ms.
 	PollInterval time.Duration
 	// RenewalDB is a second handle for the same database, which [NewDB] uses only for
-	// renewals. Without it, locks can expire while the application occupies all
-	// connections that SetMaxOpenConns allows. The caller closes it. [New] ignores it
-	// and opens its own renewal connection.
+	// renewals. The caller closes it. Without it, the backend copies the configuration of
+	// a pgx/stdlib connection, but not the driver's hooks. With other drivers, locks can then
+	// expire while the application occupies all connections that SetMaxOpenConns allows.
+	// [New] ignores it and opens its own renewal connection.
 	RenewalDB *sql.DB
 	// TokenOffset is added to the store's fencing tokens, so that they continue above those
 	// of an earlier store. From 0 to 9e15; see [driver.Properties.TokenOffset].

@@ -3,7 +3,6 @@ package pglock
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync/atomic"
 	"time"
 
@@ -14,14 +13,8 @@ import (
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
-const (
-	// maxDedicatedWait is how long a renewal waits for a dedicated connection alone.
-	maxDedicatedWait = time.Second
-	// reserveTimeout is how long a connection is reserved for the retry of a renewal.
-	reserveTimeout = time.Second
-
-	renewalDBHint = "set pglock.Options.RenewalDB to a second *sql.DB, or use pglock.New with a pgx pool"
-)
+// reserveTimeout is how long a connection is reserved for the retry of a renewal.
+const reserveTimeout = time.Second
 
 // conn is a connection borrowed from a pool, for one goroutine.
 type conn interface {
@@ -60,8 +53,13 @@ type connSource struct {
 	opts      *Options
 	tasks     *task.Group
 	pool      connPool // the application's
-	dedicated connPool // only for renewals; may be nil
+	dedicated connPool // only for renewals
 	spare     connPool // replaces pool while dead connections fill that; may be nil
+	// ahead is dedicated, or nil if pool is the backend's own and so keeps a connection.
+	ahead        connPool
+	openingAhead atomic.Bool
+	// sharedFirst is set if dedicated only imitates pool, whose hooks database/sql hides.
+	sharedFirst bool
 	// toRenewal and toRelease pass a connection from another request to one that waits.
 	toRenewal, toRelease chan conn
 	prober               *probe.Prober
@@ -90,27 +88,6 @@ func (s *connSource) get(ctx context.Context) (conn, error) {
 			return c, nil
 		}
 	}
-}
-
-// getForRenewal returns a dedicated connection. If none comes soon, for example because
-// the server accepts no more clients, it also tries the application's pool.
-func (s *connSource) getForRenewal(ctx context.Context) (conn, error) {
-	wait := maxDedicatedWait
-	if deadline, ok := ctx.Deadline(); ok {
-		wait = min(wait, time.Until(deadline)/3)
-	}
-	c, dedicatedErr, err := firstConn(ctx, s.getDedicated, wait, s.getShared)
-	if err != nil {
-		return nil, fmt.Errorf("%w (no dedicated renewal connection: %s)", err, reason(dedicatedErr))
-	}
-	return c, nil
-}
-
-func (s *connSource) getDedicated(ctx context.Context) (conn, error) {
-	if s.dedicated == nil {
-		return nil, errors.New("renewals share the application's database/sql pool; " + renewalDBHint)
-	}
-	return s.borrowLive(ctx, s.dedicated)
 }
 
 // getShared returns a connection of the application's pool for a renewal.

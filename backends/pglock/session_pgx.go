@@ -72,10 +72,18 @@ func (p pgxPool) usage() poolUsage {
 
 func (p pgxPool) config() *pgconn.Config { return &p.pool.Config().ConnConfig.Config }
 
+func (p pgxPool) copyConfig() (*pgxpool.Config, error) { return p.pool.Config(), nil }
+
+// template is a pool whose configuration a sidePool copies.
+type template interface {
+	connPool
+	copyConfig() (*pgxpool.Config, error)
+}
+
 // sidePool is a private pool with the configuration of the application's. Its first
 // use opens it, and it closes when the backend's tasks are stopped.
 type sidePool struct {
-	application *pgxpool.Pool
+	application template
 	tasks       *task.Group
 	size        int32
 
@@ -89,10 +97,13 @@ func (p *sidePool) open() (*pgxPool, error) {
 	if p.opened != nil {
 		return p.opened, nil
 	}
-	config := p.application.Config()
+	config, err := p.application.copyConfig()
+	if err != nil {
+		return nil, err
+	}
 	config.MinConns, config.MinIdleConns, config.MaxConns = 0, 0, p.size
 	config.ConnConfig.ConnectTimeout = cmp.Or(config.ConnConfig.ConnectTimeout, pgsql.ConnectTimeout)
-	pool, err := pgurl.NewPool(context.Background(), config)
+	pool, err := pgurl.NewPool(context.Background(), honorSkipPing(config))
 	if err != nil {
 		return nil, err
 	}
@@ -135,7 +146,7 @@ func (p *sidePool) usage() poolUsage {
 	return poolUsage{}
 }
 
-func (p *sidePool) config() *pgconn.Config { return &p.application.Config().ConnConfig.Config }
+func (p *sidePool) config() *pgconn.Config { return p.application.config() }
 
 // pgxConn is a [conn] without its release.
 type pgxConn struct {

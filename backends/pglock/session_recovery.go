@@ -70,7 +70,7 @@ func (s *connSource) borrowOutside(ctx context.Context) conn {
 	ctx, cancel := s.untilDead(ctx, maxPingWait)
 	defer cancel()
 	c, _ := s.listener.Load().borrow(ctx) // the caller has a better error
-	if c == nil && s.dedicated != nil && s.dedicated.usage().idle > 0 {
+	if c == nil && s.dedicated.usage().idle > 0 {
 		c, _ = s.borrowOnce(ctx, s.dedicated)
 	}
 	return c

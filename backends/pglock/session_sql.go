@@ -12,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
 	"github.com/go-dlm/dlm/driver"
@@ -34,12 +35,47 @@ type pgxDriverConn interface{ Conn() *pgx.Conn }
 // sqlPool is a [connPool] of database/sql.
 type sqlPool struct {
 	db         *sql.DB
+	opts       *Options // for copyConfig
 	readConfig sync.Once
 	mayPrepare bool
-	native     atomic.Pointer[pgconn.Config] // nil unless the driver is pgx
+	native     atomic.Pointer[pgx.ConnConfig] // nil unless the driver is pgx
 }
 
-func (p *sqlPool) config() *pgconn.Config { return p.native.Load() }
+func (p *sqlPool) config() *pgconn.Config {
+	if native := p.native.Load(); native != nil {
+		return &native.Config
+	}
+	return nil
+}
+
+func (p *sqlPool) copyConfig() (*pgxpool.Config, error) {
+	native := p.native.Load()
+	if native == nil {
+		return nil, errNoRenewalDB
+	}
+	config, err := pgxpool.ParseConfig("") // the only way to get a pool's defaults
+	if err != nil {
+		return nil, err
+	}
+	config.ConnConfig = native.Copy()
+	config.ConnConfig.OnNotification = nil // it belongs to the connection that was copied
+	config.AfterConnect = p.verifyCopy
+	return config, nil
+}
+
+// verifyCopy refuses a connection that needs the driver's hooks, which may set a role or
+// make commits durable.
+func (p *sqlPool) verifyCopy(ctx context.Context, c *pgx.Conn) error {
+	query := pgsql.On(c)
+	weak, err := query.Int(ctx, "SELECT (current_setting('synchronous_commit') IN ('off', 'local'))::int")
+	if err != nil {
+		return err
+	}
+	if weak != 0 {
+		return errNoRenewalDB
+	}
+	return p.opts.verifyAccess(ctx, query, tablePrivileges)
+}
 
 func (p *sqlPool) borrow(ctx context.Context) (conn, error) {
 	c, err := p.db.Conn(ctx)
@@ -55,7 +91,7 @@ func (p *sqlPool) borrow(ctx context.Context) (conn, error) {
 			p.readConfig.Do(func() {
 				config := native.Conn().Config()
 				p.mayPrepare = allowsPrepare(config)
-				p.native.Store(&config.Config)
+				p.native.Store(config)
 			})
 			borrowed = stdlibConn{sqlConn{c}, native.Conn().PgConn().PID(), p.mayPrepare}
 		}

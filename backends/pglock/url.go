@@ -77,7 +77,7 @@ func (p *postgresURL) takeMode(u *storeurl.URL) {
 }
 
 func (p *postgresURL) open(ctx context.Context) (driver.Backend, error) {
-	pool, err := pgurl.NewPool(context.WithoutCancel(ctx), p.pool.Copy())
+	pool, err := pgurl.NewPool(context.WithoutCancel(ctx), honorSkipPing(p.pool.Copy()))
 	if err != nil {
 		return nil, err
 	}

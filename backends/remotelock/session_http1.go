@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/go-dlm/dlm/api/dlm/v1/dlmv1connect"
@@ -36,6 +37,7 @@ type http1Pool struct {
 	cancel context.CancelFunc
 
 	urgent, steps, others *http.Transport
+	stepsInFlight         atomic.Int64
 }
 
 func newHTTP1Pool(t target, opts *settings) *http1Pool {
@@ -93,10 +95,14 @@ func (c pooledConn) Close() error {
 }
 
 func (p *http1Pool) RoundTrip(req *http.Request) (*http.Response, error) {
+	renews := req.Context().Value(renewalKey{}) != nil
 	switch path := req.URL.Path; {
-	case req.Context().Value(renewalKey{}) != nil, strings.HasSuffix(path, dlmv1connect.DriverServiceListenProcedure):
+	// A renewal prefers the connection of its grant, because the proxy may accept no new one.
+	case renews && p.stepsInFlight.Load() > 0, strings.HasSuffix(path, dlmv1connect.DriverServiceListenProcedure):
 		return p.urgent.RoundTrip(req)
 	case strings.HasSuffix(path, dlmv1connect.DriverServiceBatchProcedure):
+		p.stepsInFlight.Add(1)
+		defer p.stepsInFlight.Add(-1)
 		return p.steps.RoundTrip(req)
 	}
 	return p.others.RoundTrip(req)

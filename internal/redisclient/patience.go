@@ -20,6 +20,7 @@ type Patience struct {
 	cluster *redis.ClusterClient
 	timeout time.Duration
 	relayed bool
+	spare   bool
 }
 
 // hasRelay says whether a client has got a relay.
@@ -36,6 +37,15 @@ func NewPatience(node *redis.Client, cluster *redis.ClusterClient, timeout time.
 		addOnce(&hasRelay, cluster, func() bool { return addRelay(cluster) })
 	}
 	return &Patience{node: node, cluster: cluster, timeout: timeout}
+}
+
+// OnSpare sends the pipeline on a new connection outside the client's pools, if the server
+// accepts one. It returns p, which may be nil.
+func (p *Patience) OnSpare() *Patience {
+	if p != nil {
+		p.spare = true
+	}
+	return p
 }
 
 // Once returns what to send in place of cmd, so that the client never retries it. Only then
@@ -113,7 +123,14 @@ func (r *relay) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.Proces
 		if !last {
 			return next(ctx, cmds)
 		}
-		pipe := r.target(p).Pipeline()
+		target := r.target(p)
+		if p.spare && r.client == p.node {
+			if spare := openSpare(ctx, p.node.Options(), p.timeout); spare != nil {
+				defer spare.Close()
+				target = spare
+			}
+		}
+		pipe := target.Pipeline()
 		_ = pipe.BatchProcess(ctx, cmds...) // only queues the commands
 		_, err := pipe.Exec(ctx)
 		return err

@@ -35,6 +35,7 @@ var scenarios = []scenario{
 	{name: "stalled program", run: stalledProgram, idle: true, start: startSecureCluster},
 	{name: "slow responses", run: slowResponses, idle: true},
 	{name: "stalled cluster", run: stalledCluster, idle: true},
+	{name: "no new connections", run: noNewConnections, idle: true},
 	{name: "throttled", run: throttled, idle: true},
 	{name: "new cluster", run: waiterMeetsNewCluster, idle: true, start: startSingleNode, fault: restartEmpty},
 	{name: "paused grants", run: pausedGrants, idle: true, start: startSingleNode, fault: pauseGrants},

@@ -91,6 +91,23 @@ func slowResponses(s *scene) {
 	s.holdAndWait(c, func() {})
 }
 
+// noNewConnections has more waiters in the holder's client than that has connections.
+func noNewConnections(s *scene) {
+	c, proxies := s.openProxied()
+	blocker := s.goLock(s.key("awaited"), nil)
+	lock := c.try(s.key("k"))
+	for _, proxy := range proxies {
+		proxy.RefuseNew()
+	}
+	for range 2 * len(proxies) {
+		c.acquire(agent.Request{Key: blocker.Key})
+	}
+	lock.outlive()
+	for _, proxy := range proxies {
+		proxy.Resume()
+	}
+}
+
 // stalledCluster holds back all traffic for a quarter of the TTL, when a renewal is due.
 func stalledCluster(s *scene) {
 	c, proxies := s.openProxied()

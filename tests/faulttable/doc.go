@@ -28,6 +28,9 @@
 // a failover, and steps of the server's clock. For a TTL in the state, no holder may lose
 // its lock and no rival may get it. Then the holders leave, and the rivals must be served.
 //
+// In the rows under "connections", the application and its neighbours use up all
+// connections right after a grant, and the holder must keep its lock.
+//
 // To run one row or cell:
 //
 //	scripts/go-test.sh -v -run 'TestFaultTable/^redis$/frozen/Release' ./tests/faulttable

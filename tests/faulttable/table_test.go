@@ -52,6 +52,7 @@ func TestFaultTable(t *testing.T) {
 	t.Cleanup(func() { t.Logf("%d cells ran, and %d do not apply", cellsRun.Swap(0), cellsNotApplicable.Swap(0)) })
 	t.Run("slow", runSlowRows)
 	t.Run("modes", runModeRows)
+	t.Run("connections", runShortages)
 	for _, store := range slices.Sorted(maps.Keys(stores)) {
 		for _, r := range stores[store] {
 			name := r.state.name

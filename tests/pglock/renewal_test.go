@@ -2,6 +2,7 @@ package pglock_test
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"sync"
@@ -59,7 +60,10 @@ func TestRenewalWithBusyPool(t *testing.T) {
 func TestRenewalWithoutRenewalDB(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t, nil)
-	db := r.openDB(r.s.URL("postgres"), 1)
+	db, err := sql.Open("postgres", r.s.URL("postgres")) // lib/pq hides its configuration
+	r.Must(err)
+	defer db.Close()
+	db.SetMaxOpenConns(1)
 	b := r.sqlBackend(db, nil)
 	r.wantText(r.Finding(b, "renewals").Fix, "Options.RenewalDB")
 	lease := r.Granted(b, alone("k", "a"))

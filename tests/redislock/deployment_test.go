@@ -152,6 +152,11 @@ func TestRenewalWithoutPipelinePool(t *testing.T) {
 	b := backend(t, c, redislock.Options{})
 	lease := mustAcquire(t, b, request("k", "a", time.Minute))
 	blockPool(t, c, r.s, "list")
+	patient, stop := context.WithTimeout(t.Context(), time.Minute)
+	defer stop()
+	must(t, renew(patient, b, lease))
+
+	r.s.MustDo("CONFIG", "SET", "maxclients", "1")
 	ctx, cancel := context.WithTimeout(t.Context(), shortTimeout)
 	defer cancel()
 	wantText(t, renew(ctx, b, lease), "PipelinePoolSize")

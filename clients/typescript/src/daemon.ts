@@ -28,6 +28,7 @@ export class Daemon implements Backend {
     this.clock = runtime.clock;
     this.defaults = settings;
     this.grants = this.#keeper.grants;
+    runtime.transport.held = this.#keeper.grants;
   }
 
   acquire(claim: Claim, signal: AbortSignal, onOutage = warnOfRetries(claim.key)): Promise<Grant> {

@@ -28,6 +28,8 @@ export interface Request {
 
 /** All network I/O of a client. */
 export interface Transport {
+  /** The client sets this to the locks that it holds. */
+  held?: ReadonlySet<unknown>;
   resolve(endpoint: Endpoint): Promise<Target[]>;
   /** Rejects with a Failure, also after the signal has aborted. */
   post(request: Request): Promise<Response>;
@@ -59,12 +61,15 @@ const agentOptions = { keepAlive: true, timeout: 30_000 };
 
 /** Gives each request a connection of its own, so that a renewal never queues behind a waiter. */
 export class HttpTransport implements Transport {
+  held: ReadonlySet<unknown> = new Set();
   readonly #settings: Settings;
-  readonly #agent: http.Agent;
+  /** An agent always reuses its idle connections, so it takes a second one to leave a connection alone. */
+  readonly #agents: [http.Agent, http.Agent];
 
   constructor(settings: Settings) {
     this.#settings = settings;
-    this.#agent = settings.tls ? tlsAgent(settings.tls) : new http.Agent(agentOptions);
+    const newAgent = (): http.Agent => (settings.tls ? tlsAgent(settings.tls) : new http.Agent(agentOptions));
+    this.#agents = [newAgent(), newAgent()];
   }
 
   async resolve({ host, port }: Endpoint): Promise<Target[]> {
@@ -81,7 +86,7 @@ export class HttpTransport implements Transport {
     const { tls, path, token } = this.#settings;
     const bearer = token();
     const options: https.RequestOptions = {
-      agent: this.#agent,
+      agent: this.#agentFor(target, method),
       ...parserOptions,
       method: "POST",
       host: target.ip,
@@ -98,8 +103,8 @@ export class HttpTransport implements Transport {
     };
     return new Promise((resolve, reject) => {
       const fail = (error: unknown): void => {
-        // Whatever broke this connection has probably broken the idle ones too.
-        if (!signal.aborted) this.closeIdle(target);
+        // Whatever broke an old connection has probably broken the idle ones too.
+        if (!signal.aborted && request.reusedSocket) this.closeIdle(target);
         reject(classify(error, request.socket));
       };
       const request = (tls ? https : http).request(options, (response) => {
@@ -121,15 +126,27 @@ export class HttpTransport implements Transport {
     });
   }
 
-  closeIdle({ ip, port }: Target): void {
-    for (const [name, sockets = []] of Object.entries(this.#agent.freeSockets)) {
-      if (name.startsWith(`${ip}:${port}:`)) for (const socket of [...sockets]) socket.destroy();
-    }
+  /** While locks are held, the last idle connection to a node is kept for them, because the node may accept no more. */
+  #agentFor(target: Target, method: string): http.Agent {
+    const [first, second] = this.#agents;
+    const inFirst = idleSockets(first, target).length;
+    const inSecond = idleSockets(second, target).length;
+    const [fuller, emptier] = inFirst >= inSecond ? [first, second] : [second, first];
+    const reserved = this.held.size > 0 && inFirst + inSecond === 1 && !/\/(Extend|Release)$/.test(method);
+    return reserved ? emptier : fuller;
+  }
+
+  closeIdle(target: Target): void {
+    for (const socket of this.#agents.flatMap((agent) => idleSockets(agent, target))) socket.destroy();
   }
 
   close(): void {
-    this.#agent.destroy();
+    for (const agent of this.#agents) agent.destroy();
   }
+}
+
+function idleSockets(agent: http.Agent, { ip, port }: Target): Socket[] {
+  return Object.entries(agent.freeSockets).flatMap(([name, sockets = []]) => (name.startsWith(`${ip}:${port}:`) ? sockets : []));
 }
 
 async function targetsOf(name: string, port: number, host: string): Promise<Target[]> {

@@ -21,6 +21,9 @@ const maxReadTimeout = time.Minute
 // client's own timeouts apply. The cluster is set if the request is sent through its client.
 func (c *Conn) patience(ctx context.Context, node *redis.Client, cluster *redis.ClusterClient, renewal bool) *redisclient.Patience {
 	deadline, ok := ctx.Deadline()
+	if ok && renewal && node != nil && redisclient.Exhausted(node) {
+		return redisclient.NewPatience(node, cluster, min(max(time.Until(deadline), time.Millisecond), maxReadTimeout)).OnSpare()
+	}
 	// The main pool may have no second connection for a retry.
 	if !ok || node == nil || !renewal && !c.slow.Load() || c.UsesMainPool() {
 		return nil

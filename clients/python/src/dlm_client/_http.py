@@ -20,6 +20,7 @@ from ._threads import start_thread
 
 _MAX_IDLE = 192  # above the session's number of concurrent requests, or a crowd of waiters would keep reconnecting
 _MAX_IDLE_TIME = 30.0  # less than a NAT gateway or a proxy is likely to allow
+_URGENT = "/Extend", "/Release"  # the methods that may take a holder's last connection
 # Without Accept-Encoding, a proxy may choose any compression.
 _HEADERS = {"User-Agent": "dlm-client-python", "Accept-Encoding": "identity", "Content-Type": "application/json"}
 
@@ -53,9 +54,13 @@ class _Idle(NamedTuple):
 
 
 class Http:
-    """Gives each request a connection of its own, so a renewal never queues behind a waiter."""
+    """Gives each request a connection of its own, so a renewal never queues behind a waiter.
+
+    While locks are held, the last idle connection to a node is kept for them, because the node may accept no more.
+    """
 
     def __init__(self, config: Config) -> None:
+        self.holds_locks: Callable[[], bool] = lambda: False
         self._config = config
         self._idle: list[_Idle] = []
         self._credentials: tuple[str, ssl.SSLContext | None] | None = None  # as last read, unless they may be wrong
@@ -107,14 +112,17 @@ class Http:
         if token:
             headers["Authorization"] = f"Bearer {token}"
         connection, reusable = None, False
+        reserved = int(self.holds_locks() and not method.endswith(_URGENT))
+        reused = self._take(node, context, reserved)
         try:
-            connection = self._take(node, context) or await self._connect(node, context)
+            connection = reused or await self._connect(node, context)
             on_sent()
             response, reusable = await exchange(connection, path, headers, json.dumps(body).encode())
             return response
         except (OSError, ValueError) as error:
             self._credentials = None
-            self.close_idle(node)  # they may be just as dead
+            if reused:
+                self.close_idle(node)  # they may be just as dead
             message = str(error)
             if context and not connection and isinstance(error, ConnectionResetError):
                 message += " during the TLS handshake; the node is busy, or at max-connections"
@@ -134,13 +142,18 @@ class Http:
             raise
         return connection
 
-    def _take(self, node: Node, context: ssl.SSLContext | None) -> Connection | None:
+    def _take(self, node: Node, context: ssl.SSLContext | None, reserved: int) -> Connection | None:
+        """Return the newest idle connection, apart from the `reserved` newest."""
         for i in reversed(range(len(self._idle))):
-            if self._idle[i][:2] == (node, context):
-                idle = self._idle.pop(i)
-                if idle.connection.idle and loop_time() < idle.since + _MAX_IDLE_TIME:
-                    return idle.connection
-                idle.connection.close()
+            idle = self._idle[i]
+            if idle[:2] != (node, context):
+                continue
+            if not idle.connection.idle or loop_time() >= idle.since + _MAX_IDLE_TIME:
+                self._idle.pop(i).connection.close()
+            elif reserved:
+                reserved -= 1
+            else:
+                return self._idle.pop(i).connection
         return None
 
     def _keep(self, idle: _Idle) -> None:

@@ -10,7 +10,7 @@ from ._acquisition import Acquisition, Lanes
 from ._attempts import Attempts
 from ._config import Config
 from ._errors import ClosedError, DlmError, LostError, UnavailableError
-from ._http import Node, Transport
+from ._http import Http, Node, Transport
 from ._lease import Lease, first_loss
 from ._loop import CancelledError, Event, Task, Tasks, loop_time, sleep, wait
 from ._nodes import RETRY_TIME, ClusterPin, Nodes
@@ -35,6 +35,8 @@ class Session:
         self.transport, self.closed = transport, False
         self.nodes = Nodes(config, transport)
         self._renewer = Renewer(self.nodes)
+        if isinstance(transport, Http):
+            transport.holds_locks = lambda: bool(self._renewer.leases)
         # Each kind of call has its own window, so that none queues behind another kind.
         self._lanes = Lanes(self.nodes.running, self._renewer.requests)
         self._release_window, self._read_window = Window(32), Window(16)
