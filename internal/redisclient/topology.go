@@ -60,6 +60,8 @@ type Surveyor struct {
 	Client redis.UniversalClient
 	// Prefix begins the keys that the survey declares. It neither reads nor writes them.
 	Prefix string
+	// Exec, if set, runs the pipelines of a survey.
+	Exec func(context.Context, redis.Pipeliner) error
 
 	last atomic.Pointer[Topology]
 }
@@ -102,7 +104,7 @@ func (s *Surveyor) survey(ctx context.Context) (Topology, error) {
 		keys = append(keys, s.Prefix+"{%:"+strconv.Itoa(i)+"}")
 		replies = append(replies, pipe.Eval(ctx, identifyScript, []string{keys[i]}))
 	}
-	_, err := pipe.Exec(ctx)
+	err := s.exec(ctx, pipe)
 	var t Topology
 	servers := map[string]bool{}
 	for i, reply := range replies {
@@ -129,12 +131,20 @@ func (s *Surveyor) survey(ctx context.Context) (Topology, error) {
 	return t, nil
 }
 
+func (s *Surveyor) exec(ctx context.Context, pipe redis.Pipeliner) error {
+	if s.Exec != nil {
+		return s.Exec(ctx, pipe)
+	}
+	_, err := pipe.Exec(ctx)
+	return err
+}
+
 // compareInfo checks that a command without keys reaches the server that ran the scripts.
 // A proxy that fails this can route by rules that the survey's keys do not match.
 func (s *Surveyor) compareInfo(ctx context.Context, t Topology, run string) (Topology, error) {
 	pipe := s.Client.Pipeline()
 	info := pipe.Info(ctx, "server")
-	_, err := pipe.Exec(ctx) // some proxies close the connection
+	err := s.exec(ctx, pipe) // some proxies close the connection
 	if ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded) {
 		return t, cmp.Or(err, ctx.Err())
 	}

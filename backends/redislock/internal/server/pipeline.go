@@ -43,6 +43,24 @@ func uncached(batch []*request) (requests []*request) {
 	return requests
 }
 
+// nodeScript is a script on the cluster node with an address, or on the only server.
+type nodeScript struct {
+	addr   string
+	script *Script
+}
+
+// initialSources sends the source with the first renewal, which on a slow server has no time
+// to find out that its script is unknown.
+func (c *Conn) initialSources(r *request) sourceRule {
+	if !r.Renewal {
+		return noSource
+	}
+	if _, loaded := c.loaded.LoadOrStore(nodeScript{addrOf(r.node), r.Script}, true); loaded {
+		return noSource
+	}
+	return firstSource
+}
+
 // runBatch sets the reply or the error of each request.
 func (c *Conn) runBatch(batch []*request) {
 	ctx, cancel := batchContext(batch)
@@ -51,7 +69,7 @@ func (c *Conn) runBatch(batch []*request) {
 		defer time.AfterFunc(hungNodeDelay, c.reloadSlots).Stop()
 	}
 	pending := batch
-	for sources := noSource; sources <= everySource && len(pending) > 0; sources++ {
+	for sources := c.initialSources(batch[0]); sources <= everySource && len(pending) > 0; sources++ {
 		c.runPipeline(ctx, pending, sources)
 		pending = uncached(pending)
 	}
@@ -113,7 +131,7 @@ func (c *Conn) runPipeline(ctx context.Context, batch []*request, sources source
 		replication, stats = add("info", "replication"), add("info", "stats")
 	}
 	start := time.Now()
-	err := execute(ctx, pipe)
+	err := c.priorityOf(batch[0].node).execute(ctx, pipe, batch[0].Renewal)
 	c.observeDuration(start)
 	if err == nil {
 		c.latency.Observe(time.Since(start))

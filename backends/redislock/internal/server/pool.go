@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"maps"
@@ -21,10 +22,12 @@ import (
 
 const (
 	// stallDelay is how long a request may go unanswered before the pools are tested.
+	// The request stays open.
 	stallDelay = 500 * time.Millisecond
 	// idlePingTimeout is how much slower than a new connection an idle one may be.
 	idlePingTimeout = time.Second
-	// newPingTimeout is how long a new connection has to respond.
+	// newPingTimeout is how long a new connection has to respond. If it is slower, no
+	// connection is closed.
 	newPingTimeout = 4 * time.Second
 	// redialPause separates the rounds of redialSentinel.
 	redialPause = 100 * time.Millisecond
@@ -69,10 +72,7 @@ func (c *Conn) testAllPools() {
 
 // testPools closes the idle connections that do not respond. The node is nil outside a cluster.
 func (c *Conn) testPools(node *redis.Client) {
-	client, addr := c.Single, ""
-	if node != nil {
-		client, addr = node, node.Options().Addr
-	}
+	client, addr := cmp.Or(node, c.Single), addrOf(node)
 	if _, running := c.testing.LoadOrStore(addr, true); running || client == nil {
 		return
 	}
@@ -91,7 +91,10 @@ func (c *Conn) testPools(node *redis.Client) {
 		return
 	}
 	c.silent.Store(took > stallDelay)
+	priority := c.priorityOf(node)
+	priority.beginUse()
 	pingIdle(client.WithTimeout(idlePingTimeout + 2*took)) // shares the pools
+	priority.endUse()
 	if took > stallDelay {
 		return
 	}

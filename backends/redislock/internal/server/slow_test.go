@@ -24,6 +24,8 @@ type slowServer struct {
 	logins atomic.Int32
 	// slowLogin delays the responses to HELLO too.
 	slowLogin atomic.Bool
+	// noScripts refuses scripts that come without their source.
+	noScripts atomic.Bool
 	closed    context.Context
 }
 
@@ -35,9 +37,10 @@ func (s *slowServer) serve(conn net.Conn) {
 			return
 		}
 		var command strings.Builder
-		for range 2 * n {
-			line, _ := r.ReadString('\n') // the next command reports a failure
-			command.WriteString(line)
+		for range n {
+			var size int64
+			_, _ = fmt.Fscanf(r, "$%d\r\n", &size) // the next command reports a failure
+			_, _ = io.CopyN(&command, r, size+2)
 		}
 		reply, delay := "+OK\r\n", time.After(time.Duration(s.delay.Load()))
 		switch {
@@ -47,6 +50,8 @@ func (s *slowServer) serve(conn net.Conn) {
 			if !s.slowLogin.Load() {
 				delay = time.After(0)
 			}
+		case strings.Contains(command.String(), "evalsha") && s.noScripts.Load():
+			reply = "-NOSCRIPT No matching script\r\n"
 		case strings.Contains(command.String(), "evalsha") && s.slowLogin.Load():
 			reply = "*0\r\n" // the test of permissions finds no denial
 		case strings.Contains(command.String(), "hangs"):
@@ -178,6 +183,46 @@ func TestSlowServerIsNotBlamedOnThePool(t *testing.T) {
 		}
 		if err := send(t, c, time.Second, Call{Renewal: true}); err == nil || strings.Contains(err.Error(), FixPool) {
 			t.Errorf("%v, want an error without advice on the pool", err)
+		}
+	})
+}
+
+func TestRenewalTakesTheNextFreeConnection(t *testing.T) {
+	withSlowServer(t, func(t *testing.T, s *slowServer, c *Conn) {
+		const delay = 400 * time.Millisecond
+		if err := send(t, c, time.Minute, Call{}); err != nil {
+			t.Fatal(err)
+		}
+		s.delay.Store(int64(delay))
+		s.slowLogin.Store(true)
+		start := time.Now()
+		go func() { _ = send(t, c, time.Minute, Call{}) }()
+		// This pipeline is due while the renewal waits, and must be held back.
+		time.AfterFunc(delay*3/4, func() { _ = send(t, c, time.Minute, Call{Release: true}) })
+		time.AfterFunc(delay*7/8, func() {
+			if logins := s.logins.Load(); logins != 2 {
+				t.Errorf("%d logins, want the first and the spare connection's", logins)
+			}
+		})
+		time.Sleep(delay / 2)
+		err := send(t, c, time.Minute, Call{Renewal: true})
+		if took := time.Since(start); err != nil || took != 2*delay {
+			t.Errorf("%v after %v, want a success after %v", err, took, 2*delay)
+		}
+	})
+}
+
+func TestFirstRenewalTakesOneRoundTrip(t *testing.T) {
+	withSlowServer(t, func(t *testing.T, s *slowServer, c *Conn) {
+		s.delay.Store(int64(time.Second))
+		s.noScripts.Store(true)
+		start := time.Now()
+		if !c.RenewsTogether(context.Background()) {
+			t.Error("each lock gets a script of its own")
+		}
+		err := send(t, c, time.Minute, Call{Renewal: true})
+		if took := time.Since(start); err != nil || took != time.Second {
+			t.Errorf("%v after %v, want a success after 1s", err, took)
 		}
 	})
 }

@@ -28,6 +28,7 @@ const distrustPeriod = time.Minute
 // topology is what a Conn knows about the servers behind its client.
 type topology struct {
 	surveyor   redisclient.Surveyor
+	surveying  atomic.Bool
 	distrusted atomic.Pointer[time.Time]
 }
 
@@ -59,8 +60,7 @@ func (c *Conn) IsSingle(ctx context.Context) bool {
 }
 
 // RenewsTogether is [Conn.IsSingle] for renewals, which look again for every lock that
-// they miss. They do not wait to repeat a survey, and a server that is too slow for one
-// does not get a script for each lock.
+// they miss. They have no time for a survey, so the first one is made when ctx has ended.
 func (c *Conn) RenewsTogether(ctx context.Context) bool {
 	if c.mayBeSharded() {
 		return false
@@ -68,8 +68,19 @@ func (c *Conn) RenewsTogether(ctx context.Context) bool {
 	if t, ok := c.topology.surveyor.Last(); ok {
 		return t.Layout == redisclient.Single
 	}
-	t, err := c.Survey(ctx)
-	return IsTimeout(err) || err == nil && t.Layout == redisclient.Single
+	context.AfterFunc(ctx, func() { c.surveyOnce(context.WithoutCancel(ctx)) })
+	return true
+}
+
+// surveyOnce makes a survey, unless there is a recent one or another call is making it.
+func (c *Conn) surveyOnce(ctx context.Context) {
+	if c.topology.surveying.Swap(true) {
+		return
+	}
+	defer c.topology.surveying.Store(false)
+	ctx, cancel := context.WithTimeout(ctx, maxReadTimeout)
+	defer cancel()
+	_, _ = c.Topology(ctx) // the next renewal tries again
 }
 
 func (c *Conn) mayBeSharded() bool {

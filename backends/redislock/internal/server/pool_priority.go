@@ -1,0 +1,117 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/go-dlm/dlm/internal/backend/task"
+)
+
+// go-redis opens a connection for a pipeline that finds no idle one, and with its default
+// options the login takes three round trips. A renewal on a slow server has no time for
+// that. It therefore waits for the next connection that another pipeline returns.
+
+// headStart is how long other pipelines leave an idle connection to a renewal. go-redis does
+// not report when the renewal has taken it. That needs no response from the server.
+const headStart = 20 * time.Millisecond
+
+// poolPriority gives renewals the first choice of one node's pipeline connections.
+type poolPriority struct {
+	client   *redis.Client // nil if it is not known
+	inUse    atomic.Int32  // the pipelines in flight
+	returned chan struct{} // signaled when one of them ends
+
+	mu       sync.Mutex
+	reserved chan struct{} // closed when the reservation ends; nil without one
+}
+
+// priorityOf returns the poolPriority of a node, which is nil outside a cluster.
+func (c *Conn) priorityOf(node *redis.Client) *poolPriority {
+	client, addr := cmp.Or(node, c.Single), addrOf(node)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if p := c.priorities[addr]; p == nil || p.client != client {
+		c.priorities[addr] = &poolPriority{client: client, returned: make(chan struct{}, 1)}
+	}
+	return c.priorities[addr]
+}
+
+// execute runs a pipeline. Unless it is a renewal's, it first waits for a reservation to end.
+func (p *poolPriority) execute(ctx context.Context, pipe redis.Pipeliner, renewal bool) error {
+	p.mu.Lock()
+	reserved := p.reserved
+	p.mu.Unlock()
+	if reserved != nil && !renewal {
+		select {
+		case <-reserved:
+		case <-ctx.Done(): // the pipeline reports it
+		}
+	}
+	p.beginUse()
+	defer p.endUse()
+	return execute(ctx, pipe)
+}
+
+func (p *poolPriority) beginUse() { p.inUse.Add(1) }
+
+func (p *poolPriority) endUse() {
+	p.inUse.Add(-1)
+	task.Signal(p.returned)
+}
+
+// reserve holds other pipelines back, and waits for an idle connection for at most limit.
+// The reservation ends headStart later, or when the caller calls end.
+func (p *poolPriority) reserve(limit time.Duration) (end func()) {
+	p.mu.Lock()
+	for p.reserved != nil {
+		earlier := p.reserved
+		p.mu.Unlock()
+		<-earlier
+		p.mu.Lock()
+	}
+	p.reserved = make(chan struct{})
+	p.mu.Unlock()
+
+	p.awaitIdle(limit)
+	end = sync.OnceFunc(func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		close(p.reserved)
+		p.reserved = nil
+	})
+	time.AfterFunc(headStart, end)
+	return end
+}
+
+// awaitIdle also opens a connection while it waits, because those in use may be dead.
+func (p *poolPriority) awaitIdle(limit time.Duration) {
+	if !p.allInUse() {
+		return
+	}
+	ctx, stop := context.WithTimeout(context.Background(), limit)
+	defer stop()
+	go func() {
+		defer stop()
+		pingOnce(p.client, true)
+	}()
+	for p.allInUse() && ctx.Err() == nil {
+		select {
+		case <-p.returned:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// allInUse reports whether the pool has no idle connection, but can expect one back.
+func (p *poolPriority) allInUse() bool {
+	if p.client == nil || p.inUse.Load() == 0 {
+		return false
+	}
+	stats := p.client.PoolStats().PipelineStats
+	return stats != nil && stats.IdleConns == 0
+}
