@@ -107,8 +107,11 @@ func (a *acquisition) poll(ctx context.Context) error {
 	if err != nil {
 		return unconfirmed(ctx, err)
 	}
-	r, err := b.get(ctx, b.queueOp(a.req.Key, clientv3.WithMaxCreateRev(a.rev)))
+	r, err := b.polls.get(ctx, b.queueOp(a.req.Key, clientv3.WithMaxCreateRev(a.rev)))
 	leave()
+	if err != nil && ctx.Err() != nil {
+		return unconfirmed(ctx, err) // the ticket exists, even if the read was never sent
+	}
 	if err != nil {
 		return err
 	}

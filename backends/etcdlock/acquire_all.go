@@ -43,7 +43,11 @@ func (b *Backend) attemptAll(ctx context.Context, parts []*acquisition) error {
 	if len(parts)+len(sessions) > maxOps {
 		return errTooManyKeys
 	}
+	if !b.multiLocks.Enter(ctx.Done()) {
+		return storeerr.NotApplied(b.classify(ctx, ctx.Err()))
+	}
 	r, err := b.commit(ctx, b.guarded(t, sessions))
+	b.multiLocks.Leave()
 	if err != nil {
 		return b.createAllFailed(ctx, err, parts, sessions)
 	}

@@ -50,7 +50,7 @@ func (a *acquisition) prepareCount(ctx context.Context) error {
 	if a.checkedAt == 0 || req.Enqueue || req.Limit == 1 || a.freeAt != 0 {
 		return nil
 	}
-	r, err := b.get(ctx, a.countOwnKind())
+	r, err := b.polls.get(ctx, a.countOwnKind())
 	if err != nil {
 		return err
 	}

@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	mathrand "math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,9 +16,11 @@ import (
 	"github.com/go-dlm/dlm/driver/flow"
 	"github.com/go-dlm/dlm/internal/backend/batch"
 	"github.com/go-dlm/dlm/internal/backend/events"
+	"github.com/go-dlm/dlm/internal/backend/gate"
 	"github.com/go-dlm/dlm/internal/backend/sessionpool"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // Backend keeps locks in an etcd cluster. It is safe for concurrent use.
@@ -35,11 +36,15 @@ type Backend struct {
 	// Releases and the moves of renewals never queue behind acquisitions. A full
 	// database also refuses only puts.
 	puts, moves, deletes *batch.Sender[txn, result]
-	purges               *flow.Turns
-	permitTries          *flow.Turns
-	queueReads           *flow.Turns
-	moveRenewals         *flow.Turns // by session
-	failover             *failoverDetector
+	// Acquisitions never queue behind the reads of Inspect.
+	polls, inspections *reader
+	// These requests cannot be batched.
+	multiLocks, leaseQueries gate.Gate
+	purges                   *flow.Turns
+	permitTries              *flow.Turns
+	queueReads               *flow.Turns
+	moveRenewals             *flow.Turns // by session
+	failover                 *failoverDetector
 
 	version   atomic.Pointer[string] // of the server, once it has been accepted
 	pageDepth atomic.Int64           // a hint for scan; results do not depend on it
@@ -71,6 +76,8 @@ const (
 	// maxQueueReads limits the concurrent requests that list one lock's queue.
 	// Without it, a burst of waiters delays renewals until leases expire.
 	maxQueueReads = 16
+	// maxMultiLocks limits the concurrent transactions of AcquireAll.
+	maxMultiLocks = 16
 	// maxPurges limits the concurrent cleanups after requests without a response. They
 	// cannot be batched, and are most frequent when the cluster is overloaded.
 	maxPurges  = 4
@@ -103,6 +110,8 @@ func newBackend(client *clientv3.Client, opts Options) *Backend {
 	b.transport = newTransport(client, b.tasks, opts.Prefix+sessionSection+"probe")
 	b.leases = stub{conn: b.transport}
 	b.failover = &failoverDetector{tasks: b.tasks, poll: b.pollTerm}
+	b.polls, b.inspections = b.newReader(), b.newReader()
+	b.multiLocks.Width, b.leaseQueries.Width = maxMultiLocks, 2*maxLeaseQueries
 	b.puts, b.moves, b.deletes = newSender(b.commit), newSender(b.commit), newSender(b.commit)
 	b.sessions = b.newSessionPool()
 	return b
@@ -148,6 +157,9 @@ func (b *Backend) ready(ctx context.Context) error {
 // errConflict makes [Backend.run] start another attempt.
 var errConflict = storeerr.NotApplied(errors.New("etcdlock: too many concurrent changes to the lock"))
 
+// conflictBackoff separates attempts that keep meeting each other.
+var conflictBackoff = pace.Backoff{First: 4 * time.Millisecond, Max: 16 * time.Millisecond}
+
 // run carries out a call. It repeats attempt while that returns errConflict.
 func (b *Backend) run(ctx context.Context, attempt func() error) error {
 	if err := b.ready(ctx); err != nil {
@@ -158,7 +170,7 @@ func (b *Backend) run(ctx context.Context, attempt func() error) error {
 			return b.diagnose(err)
 		}
 		if n > 5 {
-			_ = task.Sleep(ctx, mathrand.N(time.Duration(min(n, 20))*time.Millisecond))
+			_ = task.Sleep(ctx, conflictBackoff.Delay(n-5))
 		}
 	}
 }
@@ -170,6 +182,10 @@ func (b *Backend) Close() error {
 		b.puts.Close()
 		b.moves.Close()
 		b.deletes.Close()
+		b.polls.Close()
+		b.inspections.Close()
+		b.polls.Wait()
+		b.inspections.Wait()
 		b.puts.Wait()
 		b.moves.Wait()
 		b.deletes.Wait()

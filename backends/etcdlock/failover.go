@@ -15,7 +15,8 @@ const (
 	// failoverSuspectAfter is how long a request waits before the term is polled for it.
 	failoverSuspectAfter = 500 * time.Millisecond
 	termPollInterval     = 200 * time.Millisecond
-	termPollTimeout      = time.Second
+	// termPollTimeout ends only a poll. The request that waits is given up only for a new term.
+	termPollTimeout = time.Second
 )
 
 // errLeaderChanged is an unknown outcome: the old leader may have replicated the request.

@@ -5,9 +5,11 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/internal/backend/hedge"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
-// maxHedgeDelay bounds how far slow responses postpone a request to another member.
+// maxHedgeDelay bounds how far slow responses postpone a request to another member. The
+// earlier requests stay open.
 const maxHedgeDelay = 8 * time.Second
 
 func (b *Backend) endpoints() int { return len(b.client.Endpoints()) }
@@ -35,5 +37,6 @@ func tryEndpoints[T any](ctx context.Context, endpoints int, delay time.Duration
 	if endpoints < 2 {
 		return send(ctx)
 	}
-	return hedge.Do(ctx, func(sent int) time.Duration { return delay << (sent / endpoints) }, send)
+	backoff := pace.Backoff{First: delay, Max: time.Hour}
+	return hedge.Do(ctx, func(sent int) time.Duration { return backoff.Ceiling(1 + sent/endpoints) }, send)
 }

@@ -28,7 +28,7 @@ const (
 // compare the owner's clock with the local one. Remaining is in whole seconds.
 func (b *Backend) Inspect(ctx context.Context, key string) (info driver.KeyInfo, err error) {
 	err = b.run(ctx, func() error {
-		resp, err := b.get(ctx, b.queueOp(key))
+		resp, err := b.inspections.get(ctx, b.queueOp(key))
 		if err != nil {
 			return err
 		}
@@ -177,6 +177,10 @@ func (b *Backend) fillRemaining(ctx context.Context, leases holdersByLease) erro
 	g.SetLimit(maxLeaseQueries)
 	for id, holders := range leases {
 		g.Go(func() error {
+			if !b.leaseQueries.Enter(groupCtx.Done()) {
+				return groupCtx.Err()
+			}
+			defer b.leaseQueries.Leave()
 			resp, err := b.leases.LeaseTimeToLive(groupCtx, &pb.LeaseTimeToLiveRequest{ID: int64(id)}, waitForReady)
 			if err != nil {
 				return err

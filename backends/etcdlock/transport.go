@@ -46,11 +46,10 @@ type transport struct {
 
 	latency     pace.Estimate
 	checking    atomic.Bool
-	checkPause  time.Duration         // after a check; used only while checking is set
+	slowChecks  int                   // in a row that found the cluster only slow; used only while checking is set
 	lastFailure atomic.Pointer[error] // nil after a response from etcd
 
 	clusterID                  atomic.Uint64 // the last that the endpoints agreed on
-	roundTrip                  atomic.Int64  // of the request that started the latest comparison
 	comparisons, voterSearches *sharedread.Group[struct{}]
 
 	mu   sync.Mutex
@@ -58,7 +57,7 @@ type transport struct {
 }
 
 func newTransport(client *clientv3.Client, tasks *task.Group, probed string) *transport {
-	t := &transport{client: client, tasks: tasks, probed: probed, checkPause: silentAfter}
+	t := &transport{client: client, tasks: tasks, probed: probed}
 	t.stockKV = clientv3.NewKVFromKVClient(stub{conn: t}, client)
 	t.conn = t.newConnection(client.ActiveConnection())
 	t.comparisons, t.voterSearches = sharedread.New(tasks, t.compareEndpoints), sharedread.New(tasks, t.findVoter)
@@ -81,11 +80,11 @@ func (t *transport) clientClosed() bool {
 // Invoke implements [grpc.ClientConnInterface].
 func (t *transport) Invoke(ctx context.Context, method string, req, reply any, opts ...grpc.CallOption) error {
 	for sends := 1; ; sends++ {
-		conn, sent := t.current(), time.Now()
+		conn := t.current()
 		err := conn.invoke(ctx, method, req, reply, opts)
 		switch {
 		case err == nil:
-			return t.checkCluster(ctx, reply, time.Since(sent))
+			return t.checkCluster(ctx, reply)
 		case t.clientClosed():
 			return errClientClosed
 		case fromLearner(err) && sends < maxSends && conn.leaveLearner(ctx):

@@ -4,7 +4,6 @@ import (
 	"context"
 	"strconv"
 	"sync/atomic"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -22,7 +21,7 @@ type response interface{ GetHeader() *pb.ResponseHeader }
 // checkCluster fails if a response may come from one of several clusters. It compares
 // the endpoints at the first response, and whenever the cluster ID changes. A change alone
 // is no error, because restoring a backup can give all members a new ID.
-func (t *transport) checkCluster(ctx context.Context, reply any, roundTrip time.Duration) error {
+func (t *transport) checkCluster(ctx context.Context, reply any) error {
 	r, ok := reply.(response)
 	if !ok {
 		return nil
@@ -31,7 +30,6 @@ func (t *transport) checkCluster(ctx context.Context, reply any, roundTrip time.
 	if id == t.clusterID.Load() || len(t.client.Endpoints()) < 2 {
 		return nil
 	}
-	t.roundTrip.Store(int64(roundTrip))
 	_, err := t.comparisons.Read(ctx, strconv.FormatUint(id, 16))
 	return err
 }
@@ -47,7 +45,7 @@ func (t *transport) compareEndpoints(ctx context.Context, idText string) (struct
 	// The response's own ID takes part, because its endpoint may not respond again in time.
 	const responder = "the endpoint that served a request"
 	endpoints := append(t.client.Endpoints(), responder)
-	err := onestore.Check(ctx, endpoints, time.Duration(t.roundTrip.Load()), func(ctx context.Context, endpoint string) (uint64, error) {
+	err := onestore.Check(ctx, endpoints, t.latency.Slowest(), func(ctx context.Context, endpoint string) (uint64, error) {
 		if endpoint == responder {
 			return id, nil
 		}

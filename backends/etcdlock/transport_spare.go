@@ -10,10 +10,14 @@ import (
 	"google.golang.org/grpc/connectivity"
 
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 // gRPC gives up a silent connection after 10s at the earliest, and never without
 // keepalives. Until then it also goes on sending to a member that hangs.
+//
+// These times cost a slow cluster no renewal: a request ends only if a new connection has
+// responded before the old one.
 const (
 	// silentAfter is the length of each step before a connection is replaced: a
 	// request is slow, then probes are, and they still are after a spare has responded.
@@ -81,11 +85,12 @@ func (c *connection) suspect() {
 		defer t.checking.Store(false)
 		// Each spare costs a login, so the checks of a cluster that is only slow become rarer.
 		if c.check(t.tasks.Context()) {
-			t.checkPause = min(2*t.checkPause, maxSilence)
+			t.slowChecks++
 		} else {
-			t.checkPause = silentAfter
+			t.slowChecks = 0
 		}
-		_ = task.Sleep(t.tasks.Context(), t.checkPause)
+		backoff := pace.Backoff{First: silentAfter, Max: maxSilence}
+		_ = task.Sleep(t.tasks.Context(), backoff.Ceiling(t.slowChecks+1))
 	})
 }
 

@@ -3,6 +3,7 @@ package faulttable
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -19,6 +20,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/etcdlock"
 	"github.com/go-dlm/dlm/backends/redislock"
+	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/tests/servers"
 )
 
@@ -35,10 +37,14 @@ func TestOverloads(t *testing.T) {
 
 // overloads are cases with many locks or callers, for one store each.
 var overloads = map[string]func(*testing.T){
-	"redis-stalls-at-half-load": redisStallsAtHalfLoad,
-	"redis-lists":               func(t *testing.T) { listsCostNoLock(t, startQueuedRedis) },
-	"etcd-lists":                func(t *testing.T) { listsCostNoLock(t, startQueuedEtcd) },
-	"etcd-5000-callers":         etcdWithManyCallers,
+	"redis-stalls-at-half-load":  redisStallsAtHalfLoad,
+	"redis-lists":                func(t *testing.T) { listsCostNoLock(t, startQueuedRedis) },
+	"etcd-lists":                 func(t *testing.T) { listsCostNoLock(t, startQueuedEtcd) },
+	"etcd-5000-callers":          etcdWithManyCallers,
+	"etcd-repeated-acquisitions": etcdWithRepeatedAcquisitions,
+	"etcd-reads":                 etcdWithManyReads,
+	"etcd-multi-locks":           etcdWithManyMultiLocks,
+	"redis-slows-down":           redisSlowsDown,
 }
 
 // holdMany takes n locks. The function that it returns waits until they have outlived their TTL.
@@ -110,6 +116,48 @@ func redisStallsAtHalfLoad(t *testing.T) {
 	}
 }
 
+// redisSlowsDown delays all responses before the first renewal, which then has time for three
+// round trips. The login of a client with go-redis's defaults takes as many.
+func redisSlowsDown(t *testing.T) {
+	for _, topology := range servers.RedisTopologies {
+		for client, own := range map[string]bool{"url": false, "own-client": true} {
+			for _, callers := range []int{0, 600} {
+				t.Run(fmt.Sprint(topology, "/", client, "/", callers, "-callers"), func(t *testing.T) {
+					t.Parallel()
+					r := whileStarting(func() *route { return slowRedis(topology, own)(t)(t) })
+					keepsLocksAfterSlowdown(t, r, callers)
+				})
+			}
+		}
+	}
+}
+
+func keepsLocksAfterSlowdown(t *testing.T, r *route, callers int) {
+	const ttl, delay = 10 * time.Second, 2 * time.Second
+	m := openManager(t, r.open, nil)
+	var checks []func()
+	for i := range 20 { // one at a time, so that the client has few connections
+		checks = append(checks, holdMany(t, m, fmt.Sprint("held.", i, "."), 1, ttl))
+	}
+	r.eachProxy(func(p *servers.Proxy) { p.Delay(servers.Down, delay) })
+	ctx, stop := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	defer running.Wait()
+	defer r.restore()
+	defer stop()
+	for i := range callers {
+		running.Go(func() {
+			for ctx.Err() == nil {
+				lockAndRelease(ctx, m, "", i)
+			}
+		})
+	}
+	time.Sleep(3 * ttl)
+	for _, kept := range checks {
+		kept()
+	}
+}
+
 // queue is a server that serves one request at a time, even if its caller has gone.
 type queue struct {
 	on atomic.Bool
@@ -154,6 +202,12 @@ type queuedStore func(*testing.T, *queue) opener
 
 func startQueuedEtcd(t *testing.T, q *queue) opener {
 	s := servers.StartEtcd(t, nil)
+	return func(_ context.Context, cfg *dlm.LockConfig) (*dlm.Manager, error) {
+		return etcdlock.NewLockManager(queuedEtcdClient(t, s.Addr(), q), cfg, nil)
+	}
+}
+
+func queuedEtcdClient(t *testing.T, addr string, q *queue) *clientv3.Client {
 	intercept := func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 		cost := requestCost
 		switch r := req.(type) {
@@ -169,16 +223,14 @@ func startQueuedEtcd(t *testing.T, q *queue) opener {
 		}
 		return invoke(ctx, method, req, reply, cc, opts...)
 	}
-	return func(_ context.Context, cfg *dlm.LockConfig) (*dlm.Manager, error) {
-		client, err := clientv3.New(clientv3.Config{
-			Endpoints: []string{s.Addr()}, Logger: zap.NewNop(), DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(intercept)},
-		})
-		if err != nil {
-			return nil, err
-		}
-		t.Cleanup(func() { _ = client.Close() })
-		return etcdlock.NewLockManager(client, cfg, nil)
+	client, err := clientv3.New(clientv3.Config{
+		Endpoints: []string{addr}, Logger: zap.NewNop(), DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(intercept)},
+	})
+	if err != nil {
+		t.Fatal(err)
 	}
+	t.Cleanup(func() { _ = client.Close() })
+	return client
 }
 
 // redisQueue is a [redis.Hook]. Scans are the only scripts outside a pipeline.
@@ -237,8 +289,6 @@ func startOverload(t *testing.T, start queuedStore) *overload {
 // run repeats a call in many goroutines until the locks have outlived their TTL. It
 // asserts that calls succeed in each third of that time, and that few requests are in flight.
 func (o *overload) run(t *testing.T, callers int, call func(ctx context.Context, caller int) error) {
-	// The window of each lane, with room for renewals and probes.
-	const maxInFlight = 40
 	o.on.Store(true)
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
@@ -266,10 +316,16 @@ func (o *overload) run(t *testing.T, callers int, call func(ctx context.Context,
 	for _, kept := range o.kept {
 		kept()
 	}
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	t.Logf("up to %d requests were in flight", o.peak)
-	if o.peak > maxInFlight {
+	o.checkPeak(t)
+}
+
+func (q *queue) checkPeak(t *testing.T) {
+	// The window of each lane, with room for renewals and probes.
+	const maxInFlight = 40
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	t.Logf("up to %d requests were in flight", q.peak)
+	if q.peak > maxInFlight {
 		t.Errorf("want at most %d in flight", maxInFlight)
 	}
 }
@@ -291,4 +347,55 @@ func etcdWithManyCallers(t *testing.T) {
 		}
 		return l.Release(ctx)
 	})
+}
+
+func etcdWithManyReads(t *testing.T) {
+	o := startOverload(t, startQueuedEtcd)
+	o.run(t, 1500, func(ctx context.Context, caller int) error {
+		_, err := o.flooder.GetLock(ctx, fmt.Sprint("other.", caller%100))
+		return err
+	})
+}
+
+func etcdWithManyMultiLocks(t *testing.T) {
+	o := startOverload(t, startQueuedEtcd)
+	o.run(t, 1500, func(ctx context.Context, caller int) error {
+		l, err := dlm.TryMulti(ctx, o.flooder, []string{fmt.Sprint("a.", caller), fmt.Sprint("b.", caller)}, slowTTL)
+		if err != nil {
+			return err
+		}
+		return l.Release(ctx)
+	})
+}
+
+// A repeated acquisition reads its key's queue. After a timeout, all callers repeat at once.
+func etcdWithRepeatedAcquisitions(t *testing.T) {
+	const callers = 1000
+	var q queue
+	b, err := etcdlock.New(queuedEtcdClient(t, servers.StartEtcd(t, nil).Addr(), &q), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer b.Close()
+	acquireAll := func() []int64 {
+		tokens := make([]int64, callers)
+		var calls errgroup.Group
+		for i := range tokens {
+			calls.Go(func() error {
+				granted, err := b.Acquire(t.Context(), driver.Request{Key: fmt.Sprint("k", i), Owner: "a", TTL: time.Hour, Limit: 1})
+				tokens[i] = granted.Token
+				return err
+			})
+		}
+		if err := calls.Wait(); err != nil {
+			t.Fatal(err)
+		}
+		return tokens
+	}
+	first := acquireAll()
+	q.on.Store(true)
+	if !slices.Equal(acquireAll(), first) {
+		t.Error("a repeated acquisition returned another token")
+	}
+	q.checkPeak(t)
 }
