@@ -55,7 +55,8 @@ type LockConfig struct {
 const (
 	defaultRetryInterval = 50 * time.Millisecond
 	defaultMaxRetries    = 10
-	defaultCallTimeout   = 5 * time.Second
+	// defaultCallTimeout never ends a lease's first open renewal. It only says when to send a second.
+	defaultCallTimeout = 5 * time.Second
 )
 
 // withDefaults checks the configuration and fills in the defaults.

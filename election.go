@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"github.com/go-dlm/dlm/internal/lease"
 )
 
 // ElectionCallbacks are the functions that [LeaderElection.Run] calls for each
@@ -62,8 +64,8 @@ type LeaderElection struct {
 	key    string
 	nodeID string
 	cfg    ElectionConfig
-	late   time.Duration // time allowed for a slow renewal, if the lease is long enough
-	unfair bool          // a node that resigns could overtake the waiting candidates
+	grace  lease.Grace
+	unfair bool // a node that resigns could overtake the waiting candidates
 
 	mu   sync.Mutex
 	run  *electionRun // the latest, or nil
@@ -106,11 +108,11 @@ func NewLeaderElection(m OptionsManager, key, nodeID string, cfg *ElectionConfig
 	if err := checkLabel("node id", nodeID); err != nil {
 		return nil, err
 	}
-	conf, late, err := cfg.withDefaults(m)
+	conf, grace, err := cfg.withDefaults(m)
 	if err != nil {
 		return nil, err
 	}
-	return &LeaderElection{m: m, key: key, nodeID: nodeID, cfg: conf, late: late, unfair: !m.Properties().FairQueue}, nil
+	return &LeaderElection{m: m, key: key, nodeID: nodeID, cfg: conf, grace: grace, unfair: !m.Properties().FairQueue}, nil
 }
 
 // Run campaigns, leads and campaigns again until ctx ends or Stop is called. It then

@@ -19,7 +19,9 @@ type ElectionConfig struct {
 	// renewed: the term's context is canceled this long before [Lock.Deadline]. It
 	// must be below the TTL minus the drift margin and 1.5 renewal intervals. A
 	// negative value means no grace period. Defaults to a fifth of the TTL, or less
-	// if the renewal interval leaves no room for that.
+	// if the renewal interval leaves no room for that. While the store is slow, the
+	// default shrinks by up to half, to leave a renewal twice the time of the slowest
+	// recent response. A period that you set does not.
 	//
 	// A lease can be shorter than the TTL: between a hand-over and the first
 	// renewal, and on stores with shorter sessions. The grace period can then be
@@ -38,6 +40,8 @@ type ElectionConfig struct {
 }
 
 const (
+	// defaultElectionTTL leaves a renewal 6.8s before the grace period: two round trips of 3s.
+	// On a slow store, two calls in a row may take 13.3s together.
 	defaultElectionTTL      = 15 * time.Second
 	defaultElectionRetry    = 100 * time.Millisecond
 	defaultElectionMaxRetry = 5 * time.Second
@@ -45,8 +49,8 @@ const (
 )
 
 // withDefaults validates the configuration and fills in the defaults. It also returns
-// the time allowed for a slow renewal before the grace period begins.
-func (c *ElectionConfig) withDefaults(m OptionsManager) (cfg ElectionConfig, late time.Duration, err error) {
+// the rule for the grace period.
+func (c *ElectionConfig) withDefaults(m OptionsManager) (cfg ElectionConfig, grace lease.Grace, err error) {
 	if c != nil {
 		cfg = *c
 	}
@@ -60,7 +64,7 @@ func (c *ElectionConfig) withDefaults(m OptionsManager) (cfg ElectionConfig, lat
 		{"PollInterval", cfg.PollInterval},
 	} {
 		if f.value != 0 && (f.value < MinTTL || f.value > MaxTTL) {
-			return cfg, 0, invalidf("ElectionConfig.%s is %v, must be 0 or between %v and %v", f.name, f.value, MinTTL, MaxTTL)
+			return cfg, grace, invalidf("ElectionConfig.%s is %v, must be 0 or between %v and %v", f.name, f.value, MinTTL, MaxTTL)
 		}
 	}
 	if cfg.TTL == 0 {
@@ -73,18 +77,19 @@ func (c *ElectionConfig) withDefaults(m OptionsManager) (cfg ElectionConfig, lat
 	}
 	lasts := ttl - lease.DriftMargin(ttl)
 	if interval >= lasts {
-		return cfg, 0, invalidf("ElectionConfig.TTL is %v, which must exceed LockConfig.RenewInterval, %v, and the drift margin, %v",
+		return cfg, grace, invalidf("ElectionConfig.TTL is %v, which must exceed LockConfig.RenewInterval, %v, and the drift margin, %v",
 			ttl, interval, lease.DriftMargin(ttl))
 	}
-	late = interval / 2
-	limit := lasts - interval - late
+	grace.RenewalTime = interval / 2
+	limit := lasts - interval - grace.RenewalTime
 	switch {
 	case cfg.Grace < 0:
 		cfg.Grace = 0
 	case cfg.Grace == 0:
 		cfg.Grace = max(min(ttl/5, limit/2), 0)
+		grace.Flexible = true
 	case cfg.Grace >= limit:
-		return cfg, 0, invalidf("ElectionConfig.Grace is %v, must be below %v for a TTL of %v that is renewed every %v",
+		return cfg, grace, invalidf("ElectionConfig.Grace is %v, must be below %v for a TTL of %v that is renewed every %v",
 			cfg.Grace, max(limit, 0), ttl, interval)
 	}
 	switch {
@@ -95,18 +100,19 @@ func (c *ElectionConfig) withDefaults(m OptionsManager) (cfg ElectionConfig, lat
 	case cfg.MaxRetryInterval == 0:
 		cfg.MaxRetryInterval = max(defaultElectionMaxRetry, cfg.RetryInterval)
 	case cfg.MaxRetryInterval < cfg.RetryInterval:
-		return cfg, 0, invalidf("ElectionConfig.MaxRetryInterval is %v, must be at least RetryInterval, %v",
+		return cfg, grace, invalidf("ElectionConfig.MaxRetryInterval is %v, must be at least RetryInterval, %v",
 			cfg.MaxRetryInterval, cfg.RetryInterval)
 	}
 	if mgr, ok := m.(*Manager); ok {
 		if err := mgr.cfg.checkTerm(cfg.Grace); err != nil {
-			return cfg, 0, err
+			return cfg, grace, err
 		}
 	}
 	if cfg.PollInterval == 0 {
 		cfg.PollInterval = defaultElectionPoll
 	}
-	return cfg, late, nil
+	grace.Period = cfg.Grace
+	return cfg, grace, nil
 }
 
 // backoff is the pause after a number of failed campaigns in a row.

@@ -134,18 +134,14 @@ func (e *LeaderElection) watchLease(t *term) {
 		<-t.ctx.Done()
 		return
 	}
-	// A successful renewal can leave the deadline unchanged if the lease belongs to a
-	// session. It still schedules the next renewal, which changes the slack.
-	known, plan := instant(-1), instant(-1)
 	for t.ctx.Err() == nil {
-		deadline, slack, now := t.lock.lease()
-		if deadline == known && slack == plan {
+		left := t.lock.untilGrace(e.grace)
+		if left <= 0 {
 			t.loss = errLeaseEnds
 			t.cancel(errLeaseEnds)
 			return
 		}
-		known, plan = deadline, slack
-		sleep(t.ctx, t.ctx, deadline-min(e.cfg.Grace, max(slack-e.late, slack/2))-now)
+		sleep(t.ctx, t.ctx, left)
 	}
 }
 

@@ -6,7 +6,7 @@ import (
 )
 
 // requestGrace is how long a call waits for a grant's request in flight before it
-// goes ahead.
+// goes ahead. An automatic renewal then stays open, and its result still counts.
 const requestGrace = 500 * time.Millisecond
 
 // requestState allows a grant one renewal or downgrade request at a time, and one overdue

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/lease"
 )
 
 // Mode says whether a lock is exclusive or shared.
@@ -260,17 +261,17 @@ func (l *Lock) String() string {
 	return fmt.Sprintf("lock %q (token %d, %s)", l.Key, l.Token, l.Value)
 }
 
-// lease returns the lock's deadline, the slack of its next renewal (see
-// lease.State.Slack) and the current time.
-func (l *Lock) lease() (deadline, slack, now instant) {
+// untilGrace returns the time until the lock's grace period begins, unless it is renewed.
+func (l *Lock) untilGrace(grace lease.Grace) time.Duration {
 	if l.g == nil {
-		return 0, 0, 0
+		return 0
 	}
 	m := l.g.m
-	now = m.clock.exactly()
+	now := m.clock.exactly()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return l.g.state.Deadline(), l.g.state.Slack(), now
+	slow := max(m.timeouts.answered.Slowest(), m.renewer.latency.Slowest())
+	return l.g.state.GraceStart(grace, slow) - now
 }
 
 // keep makes Manager.Close leave the lease in the store until its TTL ends. A lease

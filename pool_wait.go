@@ -11,7 +11,8 @@ import (
 )
 
 const (
-	// poolTurnTTL is how long a caller that dies at the front of a queue stays there.
+	// poolTurnTTL is how long a caller that dies at the front of a queue stays there. A caller
+	// that loses its turn on a slow store still gets its items.
 	poolTurnTTL = 10 * time.Second
 	// poolSample is how many items a caller reads when it reaches the front. If the queue
 	// lags behind the releases, one of them is free, which saves a ticket for every item.

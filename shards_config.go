@@ -45,6 +45,7 @@ type ShardConfig struct {
 }
 
 const (
+	// defaultShardTTL leaves a renewal 9.8s, and two calls in a row 14.8s.
 	defaultShardTTL          = 15 * time.Second
 	defaultShardPoll         = time.Second
 	defaultShardBalanceDelay = 5 * time.Second

@@ -300,3 +300,22 @@ async def test_renewals_and_releases_do_not_queue_behind_acquisitions_or_reads(w
     await w.session.finish(lease)
     assert (w.active, times(w, "Extend"), times(w, "Release")) == (32 + 16, ["a@10"], ["a@10.5"])
     await abandon(w, calls)
+
+
+@pytest.mark.parametrize("delay", [3, 6.25])
+@pytest.mark.parametrize("claim", [{"ttl": 15, "label": "n", "election": True}, {"ttl": 30}])
+@virtual
+async def test_default_leases_survive_slow_renewals(w, claim, delay):
+    lease = await w.acquire(**claim)
+    w.faults = dict.fromkeys("abc", delay)
+    await sleep(120)
+    assert lease.loss() is None
+
+
+@pytest.mark.parametrize(("delay", "grace"), [(0.5, 3), (3, 3), (4, 2), (6, 1.5)])
+@virtual
+async def test_slow_response_shortens_a_leaders_grace_by_up_to_half(w, delay, grace):
+    lease = await w.acquire(ttl=15, label="n", election=True)
+    w.faults = {"a": [delay, *["silent"] * 9], "b": "silent", "c": "silent"}
+    await sleep(11.5)
+    assert lease.deadline == 5 + 15 - grace

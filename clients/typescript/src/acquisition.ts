@@ -197,7 +197,7 @@ export class Acquisition {
       }
     }
     const now = cluster.clock.now();
-    const lease = new Lease(claim.minHold?.renewTtlMs ?? Math.max(claim.ttlMs, confirmed.ttlMs), claim.graceMs, confirmed, now);
+    const lease = new Lease(claim.minHold?.renewTtlMs ?? Math.max(claim.ttlMs, confirmed.ttlMs), claim, confirmed, now);
     return lease.expired(now) ? undefined : { id, lease };
   }
 

@@ -10,6 +10,8 @@ export interface Claim {
   ttlMs: number;
   waitMs: number;
   graceMs: number;
+  /** What is left of `graceMs` on a slow store. */
+  minGraceMs: number;
   shared: boolean;
   permits: number;
   label: string;
@@ -58,7 +60,7 @@ export function lockClaim(key: string, options: LockOptions, defaults: Defaults)
   if (!Number.isInteger(permits)) throw new InvalidError(`permits is ${permits}, must be an integer`);
   if (typeof shared !== "boolean") throw new InvalidError("shared must be true or false");
   if (shared && permits > 1) throw new InvalidError("shared cannot be combined with permits");
-  return { key, ttlMs: Math.ceil(ttlMs), waitMs, graceMs: 0, shared, permits, label, election: false };
+  return { key, ttlMs: Math.ceil(ttlMs), waitMs, graceMs: 0, minGraceMs: 0, shared, permits, label, election: false };
 }
 
 /** Returns a claim for each distinct key. They are in the order of their UTF-8 bytes, as in Go, so that callers cannot deadlock. */
@@ -153,7 +155,7 @@ export function leadClaim(key: string, options: LeadOptions): Claim {
   const claim = lockClaim(key, { ttlMs: options.ttlMs }, { ttlMs: 15_000, waitMs: Infinity, label: options.nodeId });
   const { graceMs = claim.ttlMs / 5 } = options;
   checkRange("graceMs", graceMs, 0, claim.ttlMs * 0.48); // leaves time for a renewal and its retries
-  return { ...claim, graceMs, election: true };
+  return { ...claim, graceMs, minGraceMs: options.graceMs ?? graceMs / 2, election: true };
 }
 
 export function checkKey(key: string): void {

@@ -13,13 +13,15 @@ export class Lease {
   /** Why the latest renewal failed, or "". */
   failure = "";
   #failures = 0;
+  /** The grace period of the latest term. */
+  #graceMs = 0;
   /** The time from the latest response to the next renewal, without jitter. */
   #intervalMs = 0;
 
   constructor(
     readonly ttlMs: number,
     /** How long before `validUntil` the holder must stop. */
-    private readonly graceMs: number,
+    private readonly grace: { graceMs: number; minGraceMs: number },
     term: Term,
     now: number,
   ) {
@@ -27,7 +29,7 @@ export class Lease {
   }
 
   get deadline(): number {
-    return this.validUntil - this.graceMs;
+    return this.validUntil - this.#graceMs;
   }
 
   expired(now: number): boolean {
@@ -65,8 +67,17 @@ export class Lease {
     this.renewAt = now + Math.max(backoff, asked);
   }
 
+  /** Shortens the grace period of a term, to leave the renewal twice the time of the response that arrived at `now`. */
+  #graceFor(termMs: number, now: number): number {
+    const tookMs = now - (this.validUntil - termMs);
+    const spareMs = (termMs * 2) / 3 - 2 * tookMs;
+    return Math.max(this.grace.minGraceMs, Math.min(this.grace.graceMs, spareMs));
+  }
+
   #apply({ sent, validForMs }: Term, now: number): void {
+    const promised = this.deadline;
     this.validUntil = Math.max(this.validUntil, sent + validForMs);
+    this.#graceMs = Math.min(this.#graceFor(Math.min(this.ttlMs, validForMs), now), this.validUntil - promised);
     // On stores whose sessions are shorter than the TTL, less remains. Half of that is kept for retries.
     this.renewAt = Math.min(sent + this.ttlMs / 3, (now + this.deadline) / 2);
     this.#intervalMs = Math.max(this.renewAt - now, 0);

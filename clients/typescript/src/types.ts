@@ -61,7 +61,10 @@ export interface LeadOptions extends CallOptions {
   nodeId: string;
   /** How long the other nodes wait after the leader dies. Default: 15 s. */
   ttlMs?: number | undefined;
-  /** The time that the leader gets to stop: a loss is signalled this long before the lease ends. Default: a fifth of the TTL. */
+  /**
+   * The time that the leader gets to stop: a loss is signalled this long before the lease ends.
+   * Default: a fifth of the TTL, and down to a tenth after a slow response.
+   */
   graceMs?: number | undefined;
 }
 

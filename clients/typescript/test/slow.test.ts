@@ -274,3 +274,36 @@ test("renewals and releases do not queue behind acquisitions or reads", async ()
   await lock.release();
   assert.deepEqual([world.open, world.calls("Extend"), world.calls("Release")], [32 + 16, ["a@10000"], ["a@10000"]]);
 });
+
+/** Returns the lock of a leader that was elected at 0. */
+function leading(world: World, graceMs?: number): Promise<Lock> {
+  return new Promise((elected, failed) => {
+    const work = (lock: Lock): Promise<void> => new Promise(() => elected(lock));
+    world.client.lead("k", { nodeId: "n", graceMs }, work).catch(failed);
+  });
+}
+
+for (const delay of [3000, 6000]) {
+  test(`a leader and a lock with the defaults survive renewals of ${delay} ms`, async () => {
+    const world = new World();
+    const locks = [await leading(world), await world.client.lock("other")];
+    world.script = (request) => delayed(request, delay);
+    await world.clock.runTo(120_000);
+    assert.ok(locks.every((lock) => lock.remainingMs > 0));
+  });
+}
+
+for (const { delay, chosen, graceMs } of [
+  { delay: 3000, graceMs: 3000 },
+  { delay: 4000, graceMs: 1900 },
+  { delay: 6000, graceMs: 1500 },
+  { delay: 6000, chosen: 3000, graceMs: 3000 },
+]) {
+  test(`after a response of ${delay} ms, a leader's grace period is ${graceMs} ms`, async () => {
+    const world = new World();
+    const lock = await leading(world, chosen);
+    world.next("Extend", ok(term(15_000), delay), ...Array<Reply>(20).fill(silent));
+    await world.clock.runTo(11_500);
+    assert.equal(11_500 + lock.remainingMs, 5000 + 14_850 - graceMs);
+  });
+}

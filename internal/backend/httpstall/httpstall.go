@@ -17,7 +17,8 @@ import (
 	"github.com/go-dlm/dlm/internal/pace"
 )
 
-// These bound how long a request must have had no response to count as stalled.
+// These bound how long a request must have had no response to count as stalled. A stall
+// does not end the request, unless a later one needs its HTTP/2 connection. That doubles the time.
 const (
 	minStallTime = time.Second
 	maxStallTime = 16 * time.Second

@@ -14,7 +14,7 @@ import (
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
-// Timeout limits one test.
+// Timeout limits one test. A store that is slower fails it, and so keeps its connections.
 const Timeout = 5 * time.Second
 
 // Prober runs one test of a store at a time. It is safe for concurrent use.

@@ -113,8 +113,12 @@ class Lease:
         self.span = min(term.ttl, term.valid_for)  # valid_for includes the time in the queue
         self.renew_at = end - self.span * 2 / 3
         self.batch_at = self.renew_at - self.span / 6
-        grace = min(self.claim.ttl / 5, self.span / 4) if self.claim.election else 0
-        return end - grace
+        if not self.claim.election:
+            return end
+        # A leader's grace period shrinks by up to half, to leave the renewal twice the time of this response.
+        took = self._clock() - (end - self.span)
+        grace = min(self.claim.ttl / 5, self.span / 4)
+        return max(end - grace, min(self.renew_at + 2 * took, end - grace / 2))
 
     def remaining(self) -> float:
         """Return the time to the deadline, or 0 if the lease has ended."""

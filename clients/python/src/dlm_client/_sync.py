@@ -296,6 +296,7 @@ class Client(BaseClient):
         """Lead an election for one term, in a `with` block. The lock's token is the term.
 
         If the lock cannot be renewed, its loss is signalled a fifth of the TTL early, so the work has time to stop.
+        After a slow response, that can shrink to a tenth.
         """
         return _Block(Lock, self._runner, [self._candidacy(key, node_id, ttl, wait)])
 
