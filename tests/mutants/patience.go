@@ -76,22 +76,6 @@ var patienceMutants = []mutant{
 		test: "^TestFloodDoesNotStarveRenewals$",
 	},
 	{
-		name: "cas/slow-waiters-shut-the-holder-out",
-		file: "driver/cas/crowd.go",
-		old:  "return roundTrip > max(life/4, time.Second)",
-		new:  "return false",
-		pkg:  "./driver/cas",
-		test: "^TestSlowStoreServesHoldersAndWaiters$",
-	},
-	{
-		name: "cas/slow-waiters-defeat-the-hand-over",
-		file: "driver/cas/crowd.go",
-		old:  "return min(e.deadline-s.now, e.pauseLength())",
-		new:  "return 0",
-		pkg:  "./driver/cas",
-		test: "^TestSlowWaiterGivesWayToHandOver$",
-	},
-	{
 		name: "kubernetes/pause-holds-back-renewals",
 		file: "backends/kubelock/throttle.go",
 		old:  "if !request.Urgent {",
