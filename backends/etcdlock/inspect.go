@@ -13,6 +13,7 @@ import (
 
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
+	"github.com/go-dlm/dlm/internal/backend/task"
 	"github.com/go-dlm/dlm/internal/backend/tickets"
 )
 
@@ -177,11 +178,7 @@ func (b *Backend) fillRemaining(ctx context.Context, leases holdersByLease) erro
 	g.SetLimit(maxLeaseQueries)
 	for id, holders := range leases {
 		g.Go(func() error {
-			if !b.leaseQueries.Enter(groupCtx.Done()) {
-				return groupCtx.Err()
-			}
-			defer b.leaseQueries.Leave()
-			resp, err := b.leases.LeaseTimeToLive(groupCtx, &pb.LeaseTimeToLiveRequest{ID: int64(id)}, waitForReady)
+			resp, err := b.queryLease(groupCtx, id)
 			if err != nil {
 				return err
 			}
@@ -192,4 +189,30 @@ func (b *Backend) fillRemaining(ctx context.Context, leases holdersByLease) erro
 		})
 	}
 	return b.classify(ctx, g.Wait())
+}
+
+// queryLease sends a TimeToLive request. It keeps its place in the gate if ctx ends, because
+// the server still has to serve it.
+func (b *Backend) queryLease(ctx context.Context, id clientv3.LeaseID) (*pb.LeaseTimeToLiveResponse, error) {
+	if !b.leaseQueries.Enter(ctx.Done()) {
+		return nil, ctx.Err()
+	}
+	var resp *pb.LeaseTimeToLiveResponse
+	var err error
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		defer b.leaseQueries.Leave()
+		defer pkg.Recover(&err)
+		ctx, cancel := task.CleanupContext(ctx, b.slowTimeout(backgroundTimeout))
+		defer cancel()
+		defer context.AfterFunc(b.tasks.Context(), cancel)()
+		resp, err = b.leases.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: int64(id)}, waitForReady)
+	}()
+	select {
+	case <-done:
+		return resp, err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 }
