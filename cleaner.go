@@ -14,9 +14,13 @@ import (
 // leaves that to the cleaner.
 const withdrawTimeout = 500 * time.Millisecond
 
-// maxCleaners limits the cleaner's goroutines. With several, a request that hangs does
-// not delay the rest.
-const maxCleaners = 4
+// The cleaner starts with up to minCleaners goroutines, so that a request which hangs does
+// not delay the rest. Each success adds one and each failure removes one. A backlog thus
+// clears quickly on a slow store, and a store that is down gets few requests.
+const (
+	minCleaners = 4
+	maxCleaners = 128
+)
 
 // cleaner retries failed releases and withdrawals in the background, until they succeed
 // or the store has dropped the lease by itself. Its goroutines run only while it has work.
@@ -40,11 +44,14 @@ func (m *Manager) cleanLater(left leftover) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.queue = append(c.queue, left)
-	if c.running < maxCleaners && m.ctx.Err() == nil {
+	c.grow(m, minCleaners)
+}
+
+// grow starts a goroutine if there is work and fewer than limit are running. The mutex is held.
+func (c *cleaner) grow(m *Manager, limit int) {
+	if len(c.queue) > 0 && c.running < limit && m.ctx.Err() == nil {
 		c.running++
-		m.calls.Go(func() {
-			c.run(m)
-		})
+		m.calls.Go(func() { c.run(m) })
 	}
 }
 
@@ -62,7 +69,7 @@ func (c *cleaner) run(m *Manager) {
 	failures := 0
 	for {
 		c.mu.Lock()
-		if len(c.queue) == 0 || m.ctx.Err() != nil {
+		if len(c.queue) == 0 || m.ctx.Err() != nil || failures > 0 && c.running > minCleaners {
 			c.running--
 			c.mu.Unlock()
 			return
@@ -77,6 +84,9 @@ func (c *cleaner) run(m *Manager) {
 		err := m.clean(m.ctx, next)
 		if err == nil || unrecoverable(err) && m.ctx.Err() == nil {
 			failures = 0
+			c.mu.Lock()
+			c.grow(m, maxCleaners)
+			c.mu.Unlock()
 			continue
 		}
 		m.report(Event{Kind: EventStoreError, Op: "withdraw", Key: next.lease.Key, Err: err})

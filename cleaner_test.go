@@ -3,6 +3,7 @@ package dlm_test
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -57,4 +58,40 @@ func TestCleanupTimeoutIsNotTheCallers(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestCleanerWidensOnlyWhileItSucceeds(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var down atomic.Bool
+		var inFlight atomic.Int64
+		c := openVia(t, memlock.NewStore(), nil, func(b driver.Backend) driver.Backend {
+			return drivertest.Intercept(b, drivertest.Hooks{Release: func(ctx context.Context, l driver.Lease) error {
+				inFlight.Add(1)
+				defer inFlight.Add(-1)
+				select {
+				case <-time.After(3 * sec):
+				case <-ctx.Done():
+					return ctx.Err()
+				}
+				if down.Load() {
+					return drivertest.ErrFault
+				}
+				return b.Release(ctx, l)
+			}})
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), sec)
+		defer cancel()
+		for _, l := range c.lockMany(t, "k", 1000, time.Hour) {
+			go func() { wantErr(t, l.Release(ctx), dlm.ErrIndeterminate) }()
+		}
+		advance(2 * sec)
+		for round, want := range []int64{4, 8, 16, 32, 64, 128, 128, 4, 8} {
+			if got := inFlight.Load(); got != want {
+				t.Errorf("round %d has %d requests, want %d", round, got, want)
+			}
+			down.Store(round == 6)
+			advance(3 * sec)
+		}
+		advance(time.Minute) // for the rest
+	})
 }
