@@ -67,6 +67,9 @@ func tickKey(job, tick string) (string, error) {
 // minimum hold, which must be between [MinTTL] and half of [MaxTTL]. The manager
 // must renew its locks, and its MaxHold must not be below the minimum hold. An
 // invalid argument gives an error that matches [ErrInvalid].
+//
+// A tick's TTL is just above the minimum hold, so that should be at least three times
+// as long as the slowest call to the store.
 func NewOnce(m LockManager, job string, minHold time.Duration) (*Once, error) {
 	if m == nil {
 		return nil, invalidf("manager is nil")

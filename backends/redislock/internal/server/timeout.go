@@ -14,7 +14,8 @@ import (
 // already slow. So a renewal waits for as long as its context allows. Other requests do
 // so while responses take a good part of the read timeout, because the next may exceed it.
 
-// maxReadTimeout bounds how long a dead connection keeps its place in the pool.
+// maxReadTimeout bounds how long a dead connection keeps its place in the pool. A renewal that
+// it ends has had a minute, and has been repeated meanwhile.
 const maxReadTimeout = time.Minute
 
 // patience lets a request to a node wait until the deadline of ctx. It returns nil if the
@@ -45,7 +46,8 @@ func (c *Conn) expectSlowLogin() {
 	}
 }
 
-// observeDuration records whether a request that began at start came near the read timeout.
+// observeDuration records whether a request that began at start, or a recent response, came
+// near the read timeout.
 func (c *Conn) observeDuration(start time.Time) {
 	var timeout time.Duration
 	switch {
@@ -54,7 +56,7 @@ func (c *Conn) observeDuration(start time.Time) {
 	case c.Cluster != nil:
 		timeout = c.Cluster.Options().ReadTimeout
 	}
-	c.slow.Store(time.Since(start) > timeout/4)
+	c.slow.Store(max(time.Since(start), c.latency.Slowest()) > timeout/4)
 }
 
 // Latency returns how long the slowest recent pipeline took to succeed, or 0 before the first.
