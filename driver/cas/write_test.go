@@ -181,7 +181,7 @@ func TestWriteThatWasOnlyReadBackDoesNotCount(t *testing.T) {
 	}
 }
 
-// Each write is visible at once and acknowledged after 6s, so its repeat conflicts first.
+// Each write is visible at once and acknowledged after 8s, so its repeat conflicts first.
 func TestSlowAcknowledgementsKeepTheLock(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -190,7 +190,7 @@ func TestSlowAcknowledgementsKeepTheLock(t *testing.T) {
 		c.onPut = func(_ cas.Write, send func() (cas.Record, error)) (cas.Record, error) {
 			rec, err := send()
 			if err == nil && time.Now().After(slowFrom) {
-				time.Sleep(6 * time.Second)
+				time.Sleep(8 * time.Second)
 			}
 			return rec, err
 		}
