@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/go-dlm/dlm/backends/pglock/internal/pgsql"
@@ -21,6 +22,9 @@ const (
 	openAheadPause = 5 * time.Second
 	// idleBeforePing is the idle time after which pgx pings a connection.
 	idleBeforePing = time.Second
+	// Instead of a ping, a renewal reads for peekTime from a connection that has been idle for idleBeforePeek.
+	idleBeforePeek = 50 * time.Millisecond
+	peekTime       = 5 * time.Millisecond
 
 	renewalDBHint = "set pglock.Options.RenewalDB to a second *sql.DB, or use pglock.New with a pgx pool"
 )
@@ -105,11 +109,19 @@ func honorSkipPing(config *pgxpool.Config) *pgxpool.Config {
 		return config
 	}
 	config.ShouldPing = func(ctx context.Context, idle pgxpool.ShouldPingParams) bool {
-		if idle.IdleDuration <= idleBeforePing {
-			return false
+		if ctx.Value(skipPingKey{}) == nil {
+			return idle.IdleDuration > idleBeforePing
 		}
-		//lint:ignore SA1019 unlike Ping, it finds a closed connection without a round trip
-		return ctx.Value(skipPingKey{}) == nil || idle.Conn.PgConn().CheckConn() != nil
+		return idle.IdleDuration > idleBeforePeek && !quiet(idle.Conn.PgConn())
 	}
 	return config
+}
+
+// quiet reports whether the server has neither closed an idle connection nor sent anything on it.
+func quiet(c *pgconn.PgConn) bool {
+	if c.Conn().SetReadDeadline(time.Now().Add(peekTime)) != nil {
+		return false
+	}
+	_, err := c.ReceiveMessage(context.Background())
+	return c.Conn().SetReadDeadline(time.Time{}) == nil && pgconn.Timeout(err)
 }

@@ -35,5 +35,5 @@
 //
 //	scripts/go-test.sh -v -run 'TestFaultTable/^redis$/frozen/Release' ./tests/faulttable
 //	scripts/go-test.sh -v -run 'TestFaultTable/slow/^redis$/delayed' ./tests/faulttable
-//	scripts/go-test.sh -v -run 'TestFaultTable/modes/^redis$/clock/readers' ./tests/faulttable
+//	scripts/go-test.sh -v -race=false -run 'TestFaultTable/modes/^redis$/clock/readers' ./tests/faulttable
 package faulttable
