@@ -125,6 +125,7 @@ func (c *client) send(ctx context.Context, r request) (*http.Response, error) {
 		ctx = c.avoidSilentConnections(ctx, purpose.Repeats)
 	}
 	traced, trace := c.stalls.Trace(ctx)
+	trace.Time() // a watch, too, gets its header at once
 	req, err := http.NewRequestWithContext(traced, r.method, c.server+r.path, bytes.NewReader(body))
 	if err != nil {
 		return nil, storeerr.NotApplied(err)

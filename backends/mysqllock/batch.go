@@ -38,7 +38,8 @@ type request struct {
 // batch is the requests of one statement. queue.mu guards it.
 type batch struct {
 	requests []*request
-	callers  int // who still wait; the last one to leave cancels the statement
+	callers  int       // who still wait; the last one to leave cancels the statement
+	sent     time.Time // zero while it has no connection
 	cancel   context.CancelCauseFunc
 }
 
@@ -84,7 +85,7 @@ func (s *store) submit(ctx context.Context, kind queues, r *request) (cas.Record
 		case <-r.done:
 			return r.record, r.err
 		case <-ctx.Done():
-			return q.leave(ctx, r)
+			return q.leave(ctx, r, s.responses.Patience(0, maxSilence))
 		}
 	}
 }
@@ -96,8 +97,9 @@ func (q *queue) add(r *request) {
 	q.waiting = append(q.waiting, r)
 }
 
-// leave returns the result of a request whose context has ended.
-func (q *queue) leave(ctx context.Context, r *request) (cas.Record, error) {
+// leave returns the result of a request whose context has ended. Cancelling a statement closes
+// its connection, so one without callers goes on until it has run for as long as patience.
+func (q *queue) leave(ctx context.Context, r *request, patience time.Duration) (cas.Record, error) {
 	q.mu.Lock()
 	b := r.batch
 	if b == nil {
@@ -107,11 +109,17 @@ func (q *queue) leave(ctx context.Context, r *request) (cas.Record, error) {
 	}
 	b.callers--
 	last := b.callers == 0
+	left := time.Until(b.sent.Add(patience))
 	q.mu.Unlock()
-	if !last {
+	cancel := func() { b.cancel(withCause(ctx, ctx.Err())) }
+	switch {
+	case !last:
+		return cas.Record{}, classify(ctx, ctx.Err())
+	case left > 0:
+		time.AfterFunc(left, cancel)
 		return cas.Record{}, classify(ctx, ctx.Err())
 	}
-	b.cancel(withCause(ctx, ctx.Err()))
+	cancel()
 	<-r.done
 	return r.record, r.err
 }
@@ -137,6 +145,7 @@ func (s *store) lead(ctx context.Context, g *guard, q *queue, r *request) {
 
 func (s *store) runBatch(ctx context.Context, g *guard, q *queue, b *batch) {
 	defer b.cancel(nil)
+	defer context.AfterFunc(s.reserve.tasks.Context(), func() { b.cancel(nil) })()
 	filled := false
 	fill := func() {
 		if !filled {
@@ -185,6 +194,7 @@ func (q *queue) fill(b *batch) {
 	if b.callers == 0 {
 		return
 	}
+	b.sent = time.Now()
 	first := b.requests[0]
 	size := len(first.write.Data)
 	q.waiting = slices.DeleteFunc(q.waiting, func(r *request) bool {

@@ -110,7 +110,7 @@ func (c *check) all(ctx context.Context) {
 		c.ok(checkSchema, "the table %s has version %d", t, SchemaVersion)
 		if c.passed(c.vars.verify(c.opts.AllowMultiPrimary)) && c.role(ctx) {
 			c.permissions(ctx)
-	c.clock(ctx)
+			c.clock(ctx)
 		}
 	}
 	c.cluster()

@@ -18,9 +18,9 @@ import (
 )
 
 const (
-	// minSilence is how long a statement must have waited for its timeout to cast doubt on
-	// the other connections.
-	minSilence = 100 * time.Millisecond
+	// These bound how long a statement must have waited for its timeout to cast doubt on the
+	// other connections. Neither ends a statement for which a caller waits.
+	minSilence, maxSilence = 100 * time.Millisecond, 15 * time.Second
 	// maxAttempts bounds the repeats of a statement that the server rolls back.
 	maxAttempts = 10
 )
@@ -32,6 +32,7 @@ type pool struct {
 	// generation counts the calls of closeIdle.
 	generation atomic.Int64
 	statements statements
+	responses  pace.Estimate
 }
 
 // withConn calls use with one connection, so that database/sql repeats nothing, and
@@ -77,9 +78,10 @@ func (p *pool) useConn(ctx context.Context, c *sql.Conn, use func(context.Contex
 	err := classify(ctx, use(ctx, c))
 	if err == nil {
 		p.statements.markAnswered()
+		p.responses.Observe(time.Since(start))
 		return nil
 	}
-	silent := errors.Is(err, context.DeadlineExceeded) && time.Since(start) >= minSilence
+	silent := errors.Is(err, context.DeadlineExceeded) && time.Since(start) >= p.responses.Patience(minSilence, maxSilence)
 	if silent || problemOf(err) == ProblemReadOnly || errors.Is(err, mysql.ErrInvalidConn) || errors.Is(err, sqldriver.ErrBadConn) {
 		discard(c)
 		if p.generation.CompareAndSwap(generation, generation+1) {

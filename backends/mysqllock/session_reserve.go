@@ -3,7 +3,6 @@ package mysqllock
 import (
 	"context"
 	"database/sql"
-	sqldriver "database/sql/driver"
 	"maps"
 	"sync"
 	"time"
@@ -11,9 +10,14 @@ import (
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
-// lateConnection is how long a connection may take to open after its statement has found
-// another. Nothing waits for it. An aborted handshake would count towards max_connect_errors.
-const lateConnection = time.Minute
+const (
+	// shortLease is the TTL below which a holder keeps a second connection open. A renewal can
+	// need a read and a write. If the server turns slow, such a lease has no time to send them
+	// one after the other, or to wait for a handshake.
+	shortLease = 30 * time.Second
+	// warmInterval is how often that connection is checked. It is below a pool's usual idle time.
+	warmInterval = 10 * time.Second
+)
 
 // reserve keeps one connection out of a pool while a lock is held. Otherwise the application
 // could use up the pool, or other clients the server's limit, and renewals would wait.
@@ -25,10 +29,14 @@ type reserve struct {
 	tasks *task.Group
 	// kept has the connection while no statement uses it. It is filled only under mu.
 	kept chan *sql.Conn
+	// wanted passes a connection straight to a statement that waits for one; see connect.
+	wanted chan *sql.Conn
 
-	mu    sync.Mutex
-	held  map[heldKey]time.Time // until when
-	timer *time.Timer           // for expire; nil if none is set
+	mu   sync.Mutex
+	held map[heldKey]time.Time // until when
+	// Until shortUntil, a short lease is held. warmed is the last check of its second connection.
+	shortUntil, warmed time.Time
+	timer              *time.Timer // for maintain; nil if none is set
 }
 
 type heldKey struct {
@@ -47,7 +55,10 @@ func (p *pool) joinReserve() {
 	defer reserves.mu.Unlock()
 	r := reserves.byDB[p.db]
 	if r == nil {
-		r = &reserve{db: p.db, tasks: task.NewGroup(), kept: make(chan *sql.Conn, 1), held: make(map[heldKey]time.Time)}
+		r = &reserve{
+			db: p.db, tasks: task.NewGroup(), held: make(map[heldKey]time.Time),
+			kept: make(chan *sql.Conn, 1), wanted: make(chan *sql.Conn),
+		}
 		reserves.byDB[p.db] = r
 	}
 	r.users++
@@ -72,6 +83,9 @@ func (p *pool) leaveReserve() {
 func (p *pool) noteHeld(key string, d time.Duration) {
 	r := p.reserve
 	r.change(func() {
+		if until := time.Now().Add(d); d < shortLease && until.After(r.shortUntil) {
+			r.shortUntil = until
+		}
 		if d > 0 {
 			r.held[heldKey{p, key}] = time.Now().Add(d)
 		} else {
@@ -90,17 +104,40 @@ func (r *reserve) change(edit func()) {
 			_ = c.Close() // it fails only if the connection is closed already
 		}
 	} else if r.timer == nil {
-		r.timer = time.AfterFunc(time.Second, r.expire)
+		r.timer = time.AfterFunc(time.Second, r.maintain)
 	}
 }
 
-// expire forgets the locks that have ended without a release.
-func (r *reserve) expire() {
+// maintain forgets the locks that have ended without a release, and checks the second connection.
+func (r *reserve) maintain() {
 	r.change(func() {
 		r.timer = nil
 		now := time.Now()
 		maps.DeleteFunc(r.held, func(_ heldKey, until time.Time) bool { return until.Before(now) })
+		if r.inUse() && now.Before(r.shortUntil) && now.Sub(r.warmed) >= warmInterval {
+			r.warmed = now
+			r.tasks.Go(r.warm)
+		}
 	})
+}
+
+// warm makes sure that the pool has an idle connection, and restarts its idle time.
+func (r *reserve) warm() {
+	ctx, cancel := context.WithTimeout(r.tasks.Context(), warmInterval)
+	defer cancel()
+	var err error // a renewal then makes do with one connection
+	defer pkg.Recover(&err)
+	c, err := r.db.Conn(ctx)
+	if err == nil {
+		r.giveBack(c)
+	}
+}
+
+// giveBack keeps an unused connection, or returns it to the pool.
+func (r *reserve) giveBack(c *sql.Conn) {
+	if !r.keep(c) {
+		_ = c.Close() // it fails only if the connection is closed already
+	}
 }
 
 // take returns the kept connection, or nil. r may be nil.
@@ -127,6 +164,11 @@ func (r *reserve) keep(c *sql.Conn) bool {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	select {
+	case r.wanted <- c:
+		return true
+	default:
+	}
 	if !r.inUse() {
 		return false
 	}
@@ -136,75 +178,4 @@ func (r *reserve) keep(c *sql.Conn) bool {
 	default:
 		return false
 	}
-}
-
-// isOpen makes the check that a pool makes before it lends a connection, and closes one that fails.
-func isOpen(ctx context.Context, c *sql.Conn) bool {
-	return c.Raw(func(conn any) error {
-		if resetter, ok := conn.(sqldriver.SessionResetter); ok && resetter.ResetSession(ctx) != nil {
-			return sqldriver.ErrBadConn
-		}
-		return nil
-	}) == nil
-}
-
-// connect returns the kept connection if it is free. Otherwise it asks the pool, but takes
-// the connection of another statement if that ends first.
-func (p *pool) connect(ctx context.Context) (*sql.Conn, error) {
-	r := p.reserve
-	if c := r.take(); c != nil && isOpen(ctx, c) {
-		return c, nil
-	}
-	if r == nil || ctx.Value(priorityKey{}) == nil || !r.mayReturn() {
-		return p.db.Conn(ctx)
-	}
-
-	var (
-		lent     *sql.Conn
-		err      error
-		answered = make(chan struct{})
-	)
-	waitsForPool := p.exhausted()
-	asking, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	go func() {
-		defer close(answered)
-		defer cancel()
-		defer context.AfterFunc(r.tasks.Context(), cancel)()
-		defer pkg.Recover(&err)
-		lent, err = p.db.Conn(asking)
-	}()
-	select {
-	case <-answered:
-		return lent, err
-	case <-ctx.Done():
-		cancel()
-		<-answered
-		return lent, err
-	case c := <-r.kept:
-		if waitsForPool {
-			cancel()
-		}
-		go func() {
-			defer time.AfterFunc(lateConnection, cancel).Stop()
-			<-answered
-			if lent != nil && !r.keep(lent) {
-				_ = lent.Close() // it has not been used
-			}
-		}()
-		return c, nil
-	}
-}
-
-// mayReturn reports whether the next connection that a statement gives back will be kept.
-func (r *reserve) mayReturn() bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.inUse()
-}
-
-type priorityKey struct{}
-
-// withPriority lets a statement have the next connection that any other has finished with.
-func withPriority(ctx context.Context) context.Context {
-	return context.WithValue(ctx, priorityKey{}, true)
 }

@@ -50,11 +50,15 @@ func (d *Detector) Trace(ctx context.Context) (context.Context, *Request) {
 	return httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: r.gotConn, GotFirstResponseByte: r.gotResponse}), r
 }
 
-// Watch keeps later requests away from a connection on which this one has stalled, while
+// Time counts the request's response time, so that requests to a slow server do not pass for
+// stalled. Call it before sending a request that the server should answer at once.
+func (r *Request) Time() { r.watched.Store(true) }
+
+// Watch is Time, and also keeps later requests away from a connection on which this one has stalled, while
 // this one goes on waiting. Call it before sending a request that the server should answer
 // at once, and call stop afterwards.
 func (r *Request) Watch() (stop func()) {
-	r.watched.Store(true)
+	r.Time()
 	timer := time.AfterFunc(r.detector.stallTime()+minStallTime/10, func() { // connecting takes a moment
 		if use := r.waiting.Load(); use != nil {
 			r.detector.stalled.Store(use)
