@@ -267,11 +267,10 @@ func (l *Lock) untilGrace(grace lease.Grace) time.Duration {
 		return 0
 	}
 	m := l.g.m
-	now := m.clock.exactly()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	slow := max(m.timeouts.answered.Slowest(), m.renewer.latency.Slowest())
-	return l.g.state.GraceStart(grace, slow) - now
+	return l.g.state.GraceStart(grace, slow) - m.clock.exactly()
 }
 
 // keep makes Manager.Close leave the lease in the store until its TTL ends. A lease

@@ -175,9 +175,9 @@ var overloadMutants = []mutant{
 	{
 		name: "pace/redis-renewal-waits-for-a-survey",
 		file: "backends/redislock/internal/server/topology.go",
-		old:  "context.AfterFunc(ctx, func() { c.surveyOnce(context.WithoutCancel(ctx)) })",
-		new:  "c.surveyOnce(ctx)",
-		pkg:  "./backends/redislock/internal/server", test: "^TestFirstRenewalTakesOneRoundTrip$",
+		old:  "time.Until(deadline) / 8",
+		new:  "time.Until(deadline)",
+		pkg:  "./backends/redislock/internal/server", test: "^TestRenewalLeavesASlowSurvey$",
 	},
 	{
 		name: "pace/etcd-polls-are-not-batched",

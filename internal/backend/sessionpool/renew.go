@@ -55,7 +55,8 @@ func (p *Pool[D, T]) TryRenew(ctx context.Context, s *Session[D, T]) {
 func (p *Pool[D, T]) callRenew(ctx context.Context, s *Session[D, T]) (time.Time, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.TTL)
 	defer cancel()
-	pause := pace.Backoff{First: p.cfg.RenewPause(s.TTL), Max: s.TTL / 6}.Ceiling
+	first := p.cfg.RenewPause(s.TTL)
+	pause := pace.Backoff{First: first, Max: s.TTL / 6}.Ceiling
 	type outcome struct {
 		from time.Time
 		gone error // it is final, so it does not wait for the other attempts

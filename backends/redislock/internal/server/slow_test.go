@@ -217,12 +217,22 @@ func TestFirstRenewalTakesOneRoundTrip(t *testing.T) {
 		s.delay.Store(int64(time.Second))
 		s.noScripts.Store(true)
 		start := time.Now()
-		if !c.RenewsTogether(context.Background()) {
-			t.Error("each lock gets a script of its own")
-		}
 		err := send(t, c, time.Minute, Call{Renewal: true})
 		if took := time.Since(start); err != nil || took != time.Second {
 			t.Errorf("%v after %v, want a success after 1s", err, took)
+		}
+	})
+}
+
+func TestRenewalLeavesASlowSurvey(t *testing.T) {
+	withSlowServer(t, func(t *testing.T, s *slowServer, c *Conn) {
+		s.delay.Store(int64(time.Hour))
+		ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
+		defer cancel()
+		start := time.Now()
+		together := c.RenewsTogether(ctx)
+		if took := time.Since(start); !together || took != time.Second {
+			t.Errorf("%v after %v, want true after 1s", together, took)
 		}
 	})
 }

@@ -28,7 +28,6 @@ const distrustPeriod = time.Minute
 // topology is what a Conn knows about the servers behind its client.
 type topology struct {
 	surveyor   redisclient.Surveyor
-	surveying  atomic.Bool
 	distrusted atomic.Pointer[time.Time]
 }
 
@@ -60,7 +59,8 @@ func (c *Conn) IsSingle(ctx context.Context) bool {
 }
 
 // RenewsTogether is [Conn.IsSingle] for renewals, which look again for every lock that
-// they miss. They have no time for a survey, so the first one is made when ctx has ended.
+// they miss. They wait only for the first survey, and for an eighth of their time. It then
+// goes on without them, and a server that slow does not get a script for each lock.
 func (c *Conn) RenewsTogether(ctx context.Context) bool {
 	if c.mayBeSharded() {
 		return false
@@ -68,19 +68,24 @@ func (c *Conn) RenewsTogether(ctx context.Context) bool {
 	if t, ok := c.topology.surveyor.Last(); ok {
 		return t.Layout == redisclient.Single
 	}
-	context.AfterFunc(ctx, func() { c.surveyOnce(context.WithoutCancel(ctx)) })
-	return true
-}
-
-// surveyOnce makes a survey, unless there is a recent one or another call is making it.
-func (c *Conn) surveyOnce(ctx context.Context) {
-	if c.topology.surveying.Swap(true) {
-		return
+	together := make(chan bool, 1)
+	go func() {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxReadTimeout)
+		defer cancel()
+		t, err := c.Survey(ctx)
+		together <- IsTimeout(err) || err == nil && t.Layout == redisclient.Single
+	}()
+	var overdue <-chan time.Time
+	if deadline, ok := ctx.Deadline(); ok {
+		overdue = time.After(time.Until(deadline) / 8)
 	}
-	defer c.topology.surveying.Store(false)
-	ctx, cancel := context.WithTimeout(ctx, maxReadTimeout)
-	defer cancel()
-	_, _ = c.Topology(ctx) // the next renewal tries again
+	select {
+	case result := <-together:
+		return result
+	case <-overdue:
+	case <-ctx.Done():
+	}
+	return true
 }
 
 func (c *Conn) mayBeSharded() bool {
