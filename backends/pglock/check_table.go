@@ -15,6 +15,7 @@ const minStatementTimeout = time.Second
 func (b *Backend) Check(ctx context.Context) ([]driver.Finding, error) {
 	c := newCheck(&b.opts, b.queryText)
 	return c.run(ctx, b.tasks.Stopped(), func(s settings) {
+		c.Clock(ctx, c.serverTime)
 		if c.tableMode(ctx, s, b.pool.Config().ConnConfig.ConnectTimeout <= 0) {
 			b.checkPooler(ctx, c)
 		}
@@ -38,6 +39,7 @@ func (b *backend) checkPooler(ctx context.Context, c *check) {
 func (b *DB) Check(ctx context.Context) ([]driver.Finding, error) {
 	c := newCheck(&b.opts, b.queryText)
 	return c.run(ctx, b.tasks.Stopped(), func(s settings) {
+		c.Clock(ctx, c.serverTime)
 		if b.conns.onlyShared() && b.db.Stats().MaxOpenConnections > 0 {
 			c.Addf(checkRenewals, driver.SeverityWarning, renewalDBHint,
 				"renewals share a bounded database/sql pool: locks can expire while the application uses all its connections")

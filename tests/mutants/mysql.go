@@ -22,4 +22,25 @@ var mysqlMutants = []mutant{
 		new:  " {",
 		pkg:  "./tests/mysqllock", test: "^TestReplicatedMariaDB$/^SemiSync$",
 	},
+	{
+		name: "mysql/partial-batch-counts",
+		file: "backends/mysqllock/store_write.go",
+		old:  "done.affected == int64(len(requests))",
+		new:  "done.affected > 0",
+		pkg:  "./tests/mysqllock", test: "^TestMariaDB$/^RenewalsShareAStatement$",
+	},
+	{
+		name: "mysql/each-renewal-is-a-statement",
+		file: "backends/mysqllock/batch.go",
+		old:  "if b.callers == 0 {",
+		new:  "if true {",
+		pkg:  "./tests/mysqllock", test: "^TestMariaDB$/^RenewalsShareAStatement$",
+	},
+	{
+		name: "mysql/application-takes-every-connection",
+		file: "backends/mysqllock/session.go",
+		old:  "kept = intact && ",
+		new:  "kept = false && intact && ",
+		pkg:  "./tests/mysqllock", test: "^TestMariaDB$/^ApplicationUsesUpThePool$",
+	},
 }
