@@ -67,14 +67,18 @@ type call struct {
 	done chan result // capacity 1
 	// repeat is set for a renewal that was made while another of the same lock was waiting.
 	repeat bool
-	sent   bool // it has been part of a write; Backend.mu guards it
+	// Backend.mu guards these three fields.
+	sent   bool // it has been part of a write
+	served bool // it has a result
+	apart  apartState
 	// timer starts overtakeWriter, and returned ends it. Both are nil for most calls.
 	timer    *time.Timer
 	returned chan struct{}
 }
 
-// deliver passes on a call's first result.
+// deliver passes on a call's first result. Backend.mu is held.
 func (c *call) deliver(r result) {
+	c.served = true
 	select {
 	case c.done <- r:
 	default:

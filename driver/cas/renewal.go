@@ -17,12 +17,23 @@ import (
 // renewalWait returns how long a renewal may compete for the key's record.
 func renewalWait(ttl time.Duration) time.Duration { return ttl / 16 }
 
+// apartState says whether a call has tried to renew apart, which it does at most once.
+type apartState uint8
+
+const (
+	apartUntried apartState = iota
+	apartRunning
+	apartFailed
+)
+
 // renewal is one try to renew a grant apart.
 type renewal struct {
 	grant entry
 	id    grantID
 	from  *view
 	hold  hold
+	// isRead means that from was the latest version at some time after the call was made.
+	isRead bool
 }
 
 // planRenewal reports whether a call can be served by a renewal record. The mutex is held.
@@ -37,6 +48,7 @@ func (k *key) planRenewal(c *call) (renewal, bool) {
 	}
 	r := renewal{grant: v.Grants[i], id: v.idOf(&v.Grants[i]), from: v}
 	r.hold = k.holds[r.id]
+	r.isRead = r.grant.covered() && k.current > c.made
 	if !r.grant.covered() && k.superseded == v.version && c.ttl <= maxCoveredTTL {
 		// A write has lost to a newcomer's, which has probably covered the grant at some time after
 		// its last renewal. Reading that first would cost a round trip, so counts checks it.
@@ -57,18 +69,10 @@ func (c *call) onlyRenews(e entry) bool {
 	return e.mode() == c.mode && (e.Limit > 1) == (c.limit > 1)
 }
 
-// startRenewal starts a call that may renew a grant. If the key's clients would take too long
-// to write in turn, it renews apart. Otherwise it does so only if the writer turns out to be
-// too slow. The mutex is held.
+// startRenewal starts a call that may renew a grant. Unless it renews apart at once, it does
+// so if the writer turns out to be too slow. The mutex is held.
 func (k *key) startRenewal(c *call) {
-	r, possible := k.planRenewal(c)
-	if possible && r.hold.writing.IsZero() && k.timeForAllClients() > renewalWait(c.ttl) {
-		c.sent = true
-		k.b.tasks.Go(func() {
-			if !k.renewApart(c, r) {
-				k.enqueueIfWanted(c)
-			}
-		})
+	if k.divert(c) {
 		return
 	}
 	k.enqueue(c)
@@ -78,16 +82,40 @@ func (k *key) startRenewal(c *call) {
 	})
 }
 
+// divert takes a call away from the writer if the key's clients would need too long to write
+// in turn, and reports whether it did. If the renewal apart fails, the writer gets the call back.
+// If it hangs, the writer gets the manager's next one. The mutex is held.
+func (k *key) divert(c *call) bool {
+	if c.ttl == 0 || c.apart == apartFailed {
+		return false
+	}
+	r, possible := k.planRenewal(c)
+	if !possible || k.timeForAllClients() <= renewalWait(c.ttl) {
+		return false
+	}
+	if c.apart == apartUntried {
+		if !r.hold.writing.IsZero() {
+			return false
+		}
+		c.apart, c.sent = apartRunning, true
+		k.b.tasks.Go(func() { k.renewApart(c, r) })
+	}
+	k.remove([]*call{c})
+	return true
+}
+
 // timeForAllClients returns how long it takes until each of the key's other clients has
 // written once. The mutex is held.
 func (k *key) timeForAllClients() time.Duration {
 	return time.Duration(otherClients(k.b.id, k.view.Grants, k.view.Tickets)) * k.b.responses.Slowest()
 }
 
-func (k *key) enqueueIfWanted(c *call) {
+// failRenewal leaves a call to the writer.
+func (k *key) failRenewal(c *call) {
 	k.b.mu.Lock()
 	defer k.b.mu.Unlock()
-	if c.ctx.Err() == nil {
+	c.apart = apartFailed
+	if c.ctx.Err() == nil && !c.served && !k.isPending(c) {
 		k.enqueue(c)
 	}
 }
@@ -112,8 +140,8 @@ func (k *key) overtakeWriter(c *call) {
 func (k *key) claimRenewal(c *call) (renewal, <-chan struct{}) {
 	k.b.mu.Lock()
 	defer k.b.mu.Unlock()
-	if r, possible := k.planRenewal(c); possible && k.isPending(c) {
-		c.sent = true
+	if r, possible := k.planRenewal(c); possible && c.apart == apartUntried && k.isPending(c) {
+		c.apart, c.sent = apartRunning, true
 		return r, nil
 	}
 	if k.viewChanged == nil {
@@ -131,10 +159,10 @@ func (k *key) readKey(ctx context.Context) (*view, error) {
 	return v, err
 }
 
-// renewApart writes the renewal record and reports whether that has served the call. At the
-// same time it reads the key's record, which shows a forced release. The requests outlast the
-// call, because a late success still keeps the grant for the retry.
-func (k *key) renewApart(c *call, r renewal) bool {
+// renewApart serves a call by writing the renewal record. At the same time it reads the key's
+// record, which shows a forced release, unless the call has read it already. The requests
+// outlast the call, because a late success still keeps the grant for the retry.
+func (k *key) renewApart(c *call, r renewal) {
 	b := k.b
 	purpose, _ := intent.Of(c.ctx)
 	purpose.Urgent, purpose.Repeats = true, r.hold.writing
@@ -142,17 +170,21 @@ func (k *key) renewApart(c *call, r renewal) bool {
 	defer cancel()
 	defer context.AfterFunc(b.tasks.Context(), cancel)()
 	k.markWriting(r.id, time.Now())
-	defer k.markWriting(r.id, time.Time{})
 
 	reading := make(chan response[*view], 1)
-	go func() { reading <- respond(ctx, b, k.readKey) }()
+	if r.isRead {
+		reading <- response[*view]{value: r.from}
+	} else {
+		go func() { reading <- respond(ctx, b, k.readKey) }()
+	}
 	written := respond(ctx, b, func(ctx context.Context) (*view, error) { return k.writeRenewal(ctx, c, r) })
 	read := <-reading
+	k.markWriting(r.id, time.Time{})
 	if written.err != nil || read.err != nil || !r.counts(written.value, read.value) {
-		return false
+		k.failRenewal(c)
+		return
 	}
 	k.finishRenewal(c, r, written.value.asked)
-	return true
 }
 
 // counts reports whether a renewal has taken effect, given the two records.

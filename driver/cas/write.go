@@ -227,23 +227,26 @@ func (k *key) adoptResults(a, failed *attempt) bool {
 	return true
 }
 
-// likelyStale reports whether other clients' waiters may well have written since a view was
+// likelyStale reports whether other clients may well have written since a view was
 // seen. A read is then cheaper than a write that fails.
 func (b *Backend) likelyStale(v *view) bool {
 	age := b.now() - v.seen
-	return slices.ContainsFunc(v.Tickets, func(e entry) bool {
+	hasRenewed := func(e entry) bool { return e.Client != b.id && age > e.TTL/6 }
+	return slices.ContainsFunc(v.Grants, hasRenewed) || slices.ContainsFunc(v.Tickets, func(e entry) bool {
 		halfGap := e.Slack / 4 / time.Duration(len(v.Tickets)) // between two waiters' refreshes
 		return e.Client != b.id && age > b.opts.PollInterval+halfGap
 	})
 }
 
-// dropAbandoned removes the calls whose callers have left, and reports whether any remain.
+// dropAbandoned removes the calls whose callers have left, and those that should renew apart
+// in the light of the last response. It reports whether any remain.
 func (k *key) dropAbandoned(a *attempt) bool {
 	k.b.mu.Lock()
 	defer k.b.mu.Unlock()
 	if a.late {
 		a.calls = slices.DeleteFunc(a.calls, func(c *call) bool { return !k.isPending(c) })
 	}
+	a.calls = slices.DeleteFunc(a.calls, k.divert)
 	return len(a.calls) > 0
 }
 
