@@ -75,7 +75,7 @@ func (p *pool) avoidSilentConnections(ctx context.Context, sent time.Time) (stop
 		p.closeIdle()
 	}
 	// The statement got its connection some time after sent, so it may not be as old yet.
-	age := max(time.Since(sent)/10*9, time.Millisecond)
+	age := max(time.Since(sent)/10*9, p.responses.Patience(time.Millisecond, maxSilence))
 	ctx, stop = context.WithCancel(ctx)
 	go func() {
 		for ctx.Err() == nil && p.exhausted() && !p.statements.timeOutOldest(age) {

@@ -11,14 +11,13 @@ import (
 	"github.com/go-sql-driver/mysql"
 
 	"github.com/go-dlm/dlm/driver/cas"
-	"github.com/go-dlm/dlm/internal/backend/intent"
 )
 
 // errAlone is the result of a write that its batch has left out. It had no effect.
 var errAlone = errors.New("the write needs a statement of its own")
 
-// Put combines the writes on which locks and tickets depend. On a slow server, each would
-// otherwise occupy a connection, and the last renewals would be too late.
+// Put shares its statement with concurrent writes. On a slow server, each would otherwise
+// occupy a connection, and the last renewals would be too late.
 func (s *store) Put(ctx context.Context, version string, w cas.Write) (rec cas.Record, err error) {
 	r := &request{key: w.Key, write: w}
 	r.version, r.server, _ = strings.Cut(version, " ")
@@ -30,15 +29,10 @@ func (s *store) Put(ctx context.Context, version string, w cas.Write) (rec cas.R
 	if w.Holds > 0 {
 		s.noteHeld(w.Info.Key, w.Holds) // before the statement gives its connection back
 	}
-	purpose, _ := intent.Of(ctx)
-	if purpose.Urgent {
-		rec, err = s.submit(ctx, kind, r)
-	}
-	if !purpose.Urgent || errors.Is(err, errAlone) {
-		if purpose.Urgent {
-			ctx = withPriority(ctx)
-		}
-		rec, err = r.written(w.ID), conflictOf(s.run(ctx, s.writeStatement(r)))
+	rec, err = s.submit(ctx, kind, r)
+	if errors.Is(err, errAlone) {
+		rec = r.written(w.ID)
+		err = conflictOf(s.run(withPriority(ctx), s.writeStatement(r)))
 	}
 	if err != nil {
 		return cas.Record{}, err

@@ -37,7 +37,7 @@ func (k *key) setView(v *view) {
 	}
 	maps.DeleteFunc(k.holds, func(id grantID, _ hold) bool { return v.grantByID(id) == nil })
 	maps.DeleteFunc(k.renewals, func(id grantID, _ *view) bool { return v.grantByID(id) == nil })
-	k.wakeRenewals()
+	k.renewOverdue()
 }
 
 // noteSuperseded notes that a write has found a later version than v.
@@ -45,15 +45,7 @@ func (k *key) noteSuperseded(v *view) {
 	k.b.mu.Lock()
 	defer k.b.mu.Unlock()
 	k.superseded = v.version
-	k.wakeRenewals()
-}
-
-// wakeRenewals wakes the calls that wait for a chance to renew apart. The mutex is held.
-func (k *key) wakeRenewals() {
-	if k.viewChanged != nil {
-		close(k.viewChanged)
-		k.viewChanged = nil
-	}
+	k.renewOverdue()
 }
 
 // noteNewTimers extends the holds by the covers and hand-overs that other clients have

@@ -37,7 +37,7 @@ type key struct {
 	current        time.Duration
 	superseded     string             // a version that is known not to be the latest
 	congestedUntil time.Duration      // a ticket's life after the last race that the writer lost
-	viewChanged    chan struct{}      // see wakeRenewals; nil if nobody waits
+	lastRead       time.Duration      // when the writer last sent a read
 	holds          map[grantID]hold   // this client's grants
 	renewals       map[grantID]*view  // the renewal records that it has read or written
 	arrivals       map[string]arrival // by owner
@@ -67,21 +67,28 @@ type call struct {
 	done chan result // capacity 1
 	// repeat is set for a renewal that was made while another of the same lock was waiting.
 	repeat bool
-	// Backend.mu guards these three fields.
-	sent   bool // it has been part of a write
-	served bool // it has a result
-	apart  apartState
-	// timer starts overtakeWriter, and returned ends it. Both are nil for most calls.
-	timer    *time.Timer
-	returned chan struct{}
+
+	// Backend.mu guards these fields.
+	sent    bool // it has been part of a write
+	ended   bool // it has a result, or its caller has left
+	overdue bool // the writer has had it for longer than renewalWait
+	apart   apartState
+	timer   *time.Timer // see startRenewal; nil for most calls
 }
 
 // deliver passes on a call's first result. Backend.mu is held.
 func (c *call) deliver(r result) {
-	c.served = true
+	c.end()
 	select {
 	case c.done <- r:
 	default:
+	}
+}
+
+func (c *call) end() {
+	c.ended = true
+	if c.timer != nil {
+		c.timer.Stop()
 	}
 }
 
@@ -107,12 +114,6 @@ func (b *Backend) do(ctx context.Context, name string, calls ...*call) []result 
 			}
 		}
 		results[i].err = err
-	}
-	for _, c := range calls {
-		if c.timer != nil {
-			c.timer.Stop()
-			close(c.returned)
-		}
 	}
 	return results
 }
@@ -200,6 +201,9 @@ func (k *key) abandon(calls []*call, err error) error {
 
 // withdraw takes calls away from the writer. The mutex is held.
 func (k *key) withdraw(calls []*call) {
+	for _, c := range calls {
+		c.end()
+	}
 	k.remove(calls)
 	if a := k.attempt; a != nil {
 		k.markLate(a)

@@ -115,7 +115,7 @@ func respond[T any](ctx context.Context, b *Backend, request func(context.Contex
 
 // patience returns how old a request must be before it is worth repeating. The limit lets a
 // waiter repeat its request before its ticket lapses.
-func (b *Backend) patience() time.Duration { return b.responses.Patience(0, b.life/2) }
+func (b *Backend) patience() time.Duration { return b.responses.Patience(0, b.life) }
 
 // write is put with repeats; see send.
 func (b *Backend) write(ctx context.Context, when repeater, version string, w Write) (Record, error) {
