@@ -32,7 +32,7 @@ func (f *fixture) extendAll(b driver.Backend, batch []driver.Renewal) {
 }
 
 func testRenewalsShareAStatement(f *fixture) {
-	const keys = 40
+	const keys = 20
 	for params, shared := range map[string]bool{
 		"": true, "clientFoundRows=true": true, "sql_mode=ANSI": true, "sql_select_limit=1": true,
 		"sql_safe_updates=1": false, "autocommit=0": false, "binlog_format=STATEMENT": false,

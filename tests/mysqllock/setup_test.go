@@ -134,7 +134,7 @@ func testCheck(f *fixture) {
 			f.Errorf("with the defaults: %+v", finding)
 		}
 	}
-	if got, want := strings.Join(checks, " "), "connection version schema role rights cluster durability replicas session"; got != want {
+	if got, want := strings.Join(checks, " "), "connection version schema role rights clock cluster durability replicas session"; got != want {
 		f.Errorf("the checks are %q, want %q", got, want)
 	}
 	f.finds(f.backend("autocommit=0"), "session", driver.SeverityWarning, "autocommit")
