@@ -178,7 +178,8 @@ func (r raftReader) History(ctx context.Context, q history.Query) (history.Page,
 	return page, err
 }
 
-// findings reports on the node's credentials, its journal and the disk of a SQLite store.
+// findings reports on the node's credentials, its journal, the pause after an empty start, and
+// the disk of a SQLite store.
 func (d *daemon) findings() []driver.Finding {
 	f := driver.Finding{Check: server.JournalCheck}
 	switch {
@@ -194,6 +195,9 @@ func (d *daemon) findings() []driver.Finding {
 		}
 	}
 	findings := append(d.credentials.findings(), f)
+	if d.store == nil {
+		findings = append(findings, d.checkRebuild(time.Now()))
+	}
 	if d.store != nil && d.store.Name == "sqlite" {
 		findings = append(findings, sqlitefile.CheckSpace(d.store.File)...)
 	}

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/dlmurl"
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/certs"
 )
 
 // Nodes that all find their data directories empty cannot tell a first start from the
@@ -65,19 +67,60 @@ func (c *Config) loadPermit(env dlmurl.Env) error {
 		// The files of an older `dlm cluster init` have no time, but a CA of their own.
 		if ca, err := os.ReadFile(c.peerCA); err == nil {
 			p.id = fmt.Sprintf("%.8x", sha256.Sum256(ca))
+			p.until = olderInitDeadline(ca)
 		}
 	}
 	p.dirs = c.markerDirs(env, p.id != once)
 	c.permit = p
 	c.whyPaused = p.problem(time.Now())
-	disabled := c.Flags.Changed("pause-if-empty") && !c.pauseIfEmpty
-	c.raft.PauseIfEmpty = c.whyPaused != "" && !disabled
+	c.raft.PauseIfEmpty = c.whyPaused != "" && !c.pauseDisabled()
 	return nil
+}
+
+// olderInitDeadline returns the time an hour after an older `dlm cluster init` created the
+// first CA of a bundle. It is zero if the CAs are the operator's own.
+func olderInitDeadline(bundle []byte) time.Time {
+	const namePrefix, backdated = "dlm CA ", time.Hour // as that release wrote them
+	authorities, _ := certs.ParseBundle(bundle)        // a node does not start with a damaged bundle
+	for _, ca := range authorities {
+		if strings.HasPrefix(ca.Subject.CommonName, namePrefix) {
+			return ca.NotBefore.Add(backdated + time.Hour)
+		}
+	}
+	return time.Time{}
+}
+
+func (c *Config) pauseDisabled() bool { return c.Flags.Changed("pause-if-empty") && !c.pauseIfEmpty }
+
+// checkRebuild reports whether these settings pause grants on a new host, which has no markers.
+func (c *Config) checkRebuild(now time.Time) driver.Finding {
+	const risk = "if all hosts are rebuilt with these settings, keys that are still held are granted again"
+	f := driver.Finding{
+		Check: "empty start", Severity: driver.SeverityWarning,
+		Fix: "set pause-if-empty: true, here and in the copies from which you rebuild hosts",
+	}
+	cause := "pause-if-empty is not set"
+	if c.newCluster != "" {
+		cause = "new-cluster is set"
+		f.Fix = "remove new-cluster and " + f.Fix
+	}
+	switch p := c.permit; {
+	case c.pauseDisabled():
+		f.Detail = "pause-if-empty is false: " + risk
+	case p == nil && c.pauseIfEmpty, p != nil && p.expired(now):
+		return driver.Finding{Check: f.Check, Detail: "grants pause if all nodes lose their data"}
+	case p == nil || p.until.IsZero():
+		f.Detail = cause + ": " + risk
+	default:
+		f.Detail = cause + ": until " + p.until.Format(time.RFC3339) + ", " + risk
+		f.Fix = "wait until then, or " + f.Fix
+	}
+	return f
 }
 
 // hasShippedFile reports whether the config file is in the package's place, or has the
 // form that `dlm cluster init` writes. Those of older releases lack new-cluster. They get
-// a permit that does not expire, so their first start still grants at once.
+// a permit too, so their first start still grants at once.
 func (c *Config) hasShippedFile() bool {
 	return c.dataBesideConfig != "" || c.file != "" && sameFile(filepath.Dir(c.file), packagedConfigDir)
 }
@@ -102,6 +145,8 @@ func (c *Config) markerDirs(env dlmurl.Env, useHome bool) (dirs []string) {
 
 func (p *permit) markerName() string { return markerPrefix + p.id + markerSuffix }
 
+func (p *permit) expired(now time.Time) bool { return !p.until.IsZero() && !now.Before(p.until) }
+
 // problem says why the permit is not valid, or returns "".
 func (p *permit) problem(now time.Time) string {
 	for _, dir := range p.dirs {
@@ -111,7 +156,7 @@ func (p *permit) problem(now time.Time) string {
 	}
 	canMark := slices.ContainsFunc(p.dirs, func(dir string) bool { return checkWritable(dir, true) == nil })
 	switch {
-	case !p.until.IsZero() && !now.Before(p.until):
+	case p.expired(now):
 		return "new-cluster expired at " + p.until.Format(time.RFC3339)
 	case p.needsMarker && !canMark:
 		return "new-cluster is " + once + ", but its use cannot be recorded beside the config file"

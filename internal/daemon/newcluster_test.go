@@ -4,11 +4,14 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/internal/daemon/clusterdir"
 	"github.com/go-dlm/dlm/internal/daemon/daemontest"
 )
 
@@ -24,6 +27,11 @@ func newMachine(t *testing.T) *machine { return &machine{t, t.TempDir(), t.TempD
 // reports whether that one pauses.
 func (m *machine) start(settings string) (pauses bool) {
 	m.t.Helper()
+	return m.run(settings).raft.PauseIfEmpty
+}
+
+func (m *machine) run(settings string) *daemon {
+	m.t.Helper()
 	file := filepath.Join(m.config, "dlm.yaml")
 	daemontest.Must(m.t, os.WriteFile(file, []byte("data-dir: raft\n"+settings), 0o600))
 	env := map[string]string{"HOME": m.home, "LOGS_DIRECTORY": m.logs, "STATE_DIRECTORY": m.t.TempDir(), "DLM_SERVE_CONFIG": file}
@@ -34,7 +42,7 @@ func (m *machine) start(settings string) (pauses bool) {
 	}))
 	d.api.Logger = slog.New(slog.DiscardHandler)
 	daemontest.Must(m.t, d.usePermit("c"))
-	return d.raft.PauseIfEmpty
+	return d
 }
 
 // Virtual time begins at 2000-01-01T00:00:00Z.
@@ -99,4 +107,48 @@ func TestPermitThatCannotBeUsedUpMustExpire(t *testing.T) {
 	}
 	_, err = load(t, nil, "--new-cluster=true")
 	daemontest.WantError(t, err, err, `new-cluster is "true", must be once or a time`)
+}
+
+// A rebuilt host has only its settings. It pauses, or doctor has named the setting beforehand.
+func TestRebuiltHostPausesOrDoctorWarns(t *testing.T) {
+	const peerFiles = "peer-ca: DIR/ca.crt\npeer-cert: DIR/peer.crt\npeer-key: DIR/peer.key\npeer-listen: 127.0.0.1:7421\n"
+	for name, tc := range map[string]struct {
+		settings string
+		age      time.Duration
+		warning  string // empty if the host pauses
+	}{
+		"init, first hour":       {timedPermit, time.Hour - 1, "new-cluster is set: until 2000-01-01T01:00:00Z"},
+		"init, later":            {timedPermit, time.Hour, ""},
+		"older init, first hour": {olderInit + peerFiles, time.Hour - 1, "pause-if-empty is not set: until 2000-01-01T01:00:00Z"},
+		"older init, later":      {olderInit + peerFiles, time.Hour, ""},
+		"older init, no CA":      {olderInit, time.Hour, "pause-if-empty is not set"},
+		"older init, advised":    {olderInit + peerFiles + "pause-if-empty: true", 0, ""},
+		"once":                   {oncePermit, time.Hour, "new-cluster is set"},
+		"once, turned on":        {oncePermit + "pause-if-empty: true", time.Hour, "new-cluster is set"},
+		"turned off":             {timedPermit + "pause-if-empty: false", time.Hour, "pause-if-empty is false"},
+		"no setting":             {"", time.Hour, "pause-if-empty is not set"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				dir := t.TempDir()
+				_, err := clusterdir.Dir(dir).Init([]string{"n1=127.0.0.1"}, nil, clusterdir.Lifetimes{})
+				daemontest.Must(t, err)
+				settings := strings.ReplaceAll(tc.settings, "DIR", filepath.Join(dir, "n1"))
+				original := newMachine(t)
+				original.run(settings)
+				restarted := original.run(settings) // its markers must not hide the risk
+				time.Sleep(tc.age)
+
+				warned := slices.ContainsFunc(restarted.findings(), func(f driver.Finding) bool {
+					return f.Check == "empty start" && f.Severity == driver.SeverityWarning && strings.HasPrefix(f.Detail, tc.warning)
+				})
+				if warned != (tc.warning != "") {
+					t.Errorf("want the warning %q, got %+v", tc.warning, restarted.findings())
+				}
+				if pauses := newMachine(t).start(settings); pauses != (tc.warning == "") {
+					t.Errorf("the rebuilt host pauses: %t", pauses)
+				}
+			})
+		})
+	}
 }

@@ -100,4 +100,18 @@ var formationMutants = []mutant{
 		new:  "if err := m.checkFounder(p); p.Err != nil {\ncontinue\n} else if err != nil {",
 		pkg:  "./backends/raftlock/internal/formation", test: "^TestCreationNeedsAllPeers$",
 	},
+	{
+		name: "formation/older-init-never-expires",
+		file: "internal/daemon/newcluster.go",
+		old:  "p.until = olderInitDeadline",
+		new:  "_ = olderInitDeadline",
+		pkg:  "./internal/daemon", test: "^TestRebuiltHostPausesOrDoctorWarns$",
+	},
+	{
+		name: "formation/marker-hides-rebuild-risk",
+		file: "internal/daemon/newcluster.go",
+		old:  "p != nil && p.expired(now)",
+		new:  "p != nil && p.problem(now) != \"\"",
+		pkg:  "./internal/daemon", test: "^TestRebuiltHostPausesOrDoctorWarns$",
+	},
 }
