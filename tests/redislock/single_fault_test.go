@@ -413,17 +413,13 @@ func TestSingleReplyLost(t *testing.T) {
 			t.Parallel()
 			r := newRig(t, nil)
 			proxy := servers.StartProxy(t, r.s.Addr())
-			// The proxy holds replies only once a script is sent, so that a connection can be made for it.
-			var holdReply atomic.Bool
-			dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
-				conn, err := new(net.Dialer).DialContext(ctx, network, addr)
-				return scriptSpy{conn, func() {
-					if holdReply.Swap(false) {
-						proxy.Hold(servers.Down)
-					}
-				}}, err
+			var loss replyLoss
+			cut := func() {
+				loss.on.Store(false)
+				proxy.Reset()
 			}
-			m := r.manager(r.client(redis.Options{Addr: proxy.Addr(), ReadTimeout: timeout, Dialer: dial}), dlm.LockConfig{}, redislock.Options{})
+			cfg := dlm.LockConfig{RenewInterval: time.Second}
+			m := r.manager(r.client(redis.Options{Addr: proxy.Addr(), ReadTimeout: timeout, Dialer: loss.dial}), cfg, redislock.Options{})
 			b := r.backend(redislock.Options{})
 			holders := func(key string) []driver.HolderInfo {
 				info, err := b.Inspect(t.Context(), key)
@@ -434,12 +430,11 @@ func TestSingleReplyLost(t *testing.T) {
 			}
 			r.release(r.take(m, "a", time.Minute)) // connects
 
-			holdReply.Store(true)
+			loss.on.Store(true)
 			got := r.later(m, "a", time.Minute)
 			r.until("the server has granted", func() bool { return len(holders("a")) == 1 })
 			token := holders("a")[0].Token
-			proxy.Reset()
-			proxy.Resume()
+			cut()
 			l := closed(r, "the grant is found", got)
 			if l.Token != token {
 				t.Errorf("token %d after an answer that was lost, want %d", l.Token, token)
@@ -449,29 +444,29 @@ func TestSingleReplyLost(t *testing.T) {
 				t.Fatal(err)
 			}
 			before := holders("a")[0].Remaining
-			holdReply.Store(true)
+			loss.on.Store(true)
 			extended := make(chan error, 1)
 			go func() { extended <- l.Extend(t.Context(), time.Hour) }()
 			r.until("the server has renewed", func() bool { return holders("a")[0].Remaining > before+time.Minute })
-			proxy.Reset()
-			proxy.Resume()
+			cut()
 			if err := closed(r, "Extend returns", extended); err != nil && !errors.Is(err, dlm.ErrIndeterminate) {
 				t.Errorf("a renewal whose answer was lost: %v", err)
 			}
 			r.held(l)
 
-			holdReply.Store(true)
+			lost := loss.scripts.Load()
+			loss.on.Store(true)
+			r.until("a renewal occupies the connection", func() bool { return loss.scripts.Load() > lost })
 			released := make(chan error, 1)
 			go func() { released <- l.Release(t.Context()) }()
 			r.until("the server has released", func() bool { return len(holders("a")) == 0 })
-			proxy.Reset()
-			proxy.Resume()
+			cut()
 			if err := closed(r, "Release returns", released); err != nil {
 				t.Errorf("a release whose answer was lost: %v", err)
 			}
 
 			// The caller gives up before he knows.
-			holdReply.Store(true)
+			loss.on.Store(true)
 			ctx, cancel := context.WithCancel(t.Context())
 			failed := make(chan error, 1)
 			go func() {
@@ -483,24 +478,49 @@ func TestSingleReplyLost(t *testing.T) {
 			if err := closed(r, "the acquisition ends", failed); !errors.Is(err, context.Canceled) {
 				t.Errorf("an acquisition that was given up: %v", err)
 			}
-			proxy.Reset()
-			proxy.Resume()
+			cut()
 			r.clean()
 		})
 	}
 }
 
-// scriptSpy calls a function before it sends a script.
-type scriptSpy struct {
-	net.Conn
-	beforeScript func()
+// replyLoss discards the replies to scripts while it is on. Logins still succeed, because a
+// call needs a new connection if an automatic renewal has taken the idle one.
+type replyLoss struct {
+	on      atomic.Bool
+	scripts atomic.Int64 // sent while it was on
 }
 
-func (c scriptSpy) Write(p []byte) (int, error) {
-	if strings.Contains(string(p), "evalsha") {
-		c.beforeScript()
+func (l *replyLoss) dial(ctx context.Context, network, addr string) (net.Conn, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
+	if err != nil {
+		return nil, err
 	}
-	return c.Conn.Write(p)
+	return &lossyConn{TCPConn: conn.(*net.TCPConn), loss: l}, nil
+}
+
+// lossyConn exposes its socket, so that the pool notices the reset of an idle connection.
+type lossyConn struct {
+	*net.TCPConn
+	loss       *replyLoss
+	discarding atomic.Bool
+}
+
+func (c *lossyConn) Write(p []byte) (int, error) {
+	if c.loss.on.Load() && strings.Contains(string(p), "evalsha") {
+		c.discarding.Store(true)
+		c.loss.scripts.Add(1)
+	}
+	return c.TCPConn.Write(p)
+}
+
+func (c *lossyConn) Read(p []byte) (int, error) {
+	for c.discarding.Load() {
+		if _, err := c.TCPConn.Read(p); err != nil {
+			return 0, err
+		}
+	}
+	return c.TCPConn.Read(p)
 }
 
 // A reset in mid-call, again and again, under load.
