@@ -63,4 +63,32 @@ var redisPlainMutants = []mutant{
 		new:  "",
 		pkg:  "./tests/redislock", test: "^TestDirectLateRequest$",
 	},
+	{
+		name: "redis/aborted-grant-of-a-free-key-stays",
+		file: "backends/redislock/lua/acquire_free.lua",
+		old:  "abortGrant(err, KEYS[1], last, keptUntil)",
+		new:  "error(err, 0)",
+		pkg:  "./tests/redislock", test: "^TestRevokedCommandLeavesNothingBehind$",
+	},
+	{
+		name: "redis/aborted-permit-stays",
+		file: "backends/redislock/lua/acquire.lua",
+		old:  "undoGrant(lock, owner)",
+		new:  "",
+		pkg:  "./tests/redislock", test: "^TestRevokedCommandLeavesNothingBehind$",
+	},
+	{
+		name: "redis/aborted-plain-grant-stays",
+		file: "backends/redislock/lua/acquire_plain.lua",
+		old:  "abortGrant(err, record, last, keptUntil)",
+		new:  "error(err, 0)",
+		pkg:  "./tests/redislock", test: "^TestRevokedExpiryLeavesNoConcurrentGrant$",
+	},
+	{
+		name: "redis/aborted-call-removes-an-earlier-grant",
+		file: "backends/redislock/lua/acquire_all.lua",
+		old:  "renew(lock, lock.sole, ttl)",
+		new:  "newOwners[i] = owner",
+		pkg:  "./tests/redislock", test: "^TestRevokedExpiryLeavesNoneOfSeveralKeys$",
+	},
 }

@@ -81,12 +81,20 @@ if ticket then
   if lifetime > 0 then storeTicket() end
 end
 
-local available, granted = serve(lock, owner)
-if not ticket and available and compatible(lock, request.kind) then
-  requireMemory()
-  granted = grant(lock, request, now + request.ttl)
+local function grantOrRefuse()
+  local available, granted = serve(lock, owner)
+  if not ticket and available and compatible(lock, request.kind) then
+    requireMemory()
+    granted = grant(lock, request, now + request.ttl)
+  end
+  if granted then return save(lock, granted.token) end
+  if not ticket and lifetime > 0 then enqueue() end
+  save(lock)
+  return held(lock, request.number and position() or 0, request.number or 0)
 end
-if granted then return save(lock, granted.token) end
-if not ticket and lifetime > 0 then enqueue() end
-save(lock)
-return held(lock, request.number and position() or 0, request.number or 0)
+
+local ok, result = pcall(grantOrRefuse)
+if ok then return result end
+if request.number and not ticket then pcall(removeTicket, lock, owner) end
+undoGrant(lock, owner)
+error(result, 0)

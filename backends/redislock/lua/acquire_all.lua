@@ -17,14 +17,23 @@ for i = 1, #KEYS / 4 do
 end
 requireMemory()
 
-local reply = {1}
-for i, lock in ipairs(locks) do
-  local owner, ttl = ARGV[3 * i], ARGV[3 * i + 1]
-  if lock.sole then
-    renew(lock, lock.sole, ttl)
-  else
-    grant(lock, {owner = owner, kind = 'x1', ttl = ttl, channel = ARGV[1]}, now + ttl)
+local newOwners = {}
+local function grantAll()
+  local reply = {1}
+  for i, lock in ipairs(locks) do
+    local owner, ttl = ARGV[3 * i], ARGV[3 * i + 1]
+    if lock.sole then
+      renew(lock, lock.sole, ttl)
+    else
+      newOwners[i] = owner
+      grant(lock, {owner = owner, kind = 'x1', ttl = ttl, channel = ARGV[1]}, now + ttl)
+    end
+    reply[i + 1] = save(lock, lock.sole.token)
   end
-  reply[i + 1] = save(lock, lock.sole.token)
+  return reply
 end
-return reply
+
+local ok, result = pcall(grantAll)
+if ok then return result end
+for i, owner in pairs(newOwners) do undoGrant(locks[i], owner) end
+error(result, 0)

@@ -5,7 +5,8 @@ if ARGV[5] == 'x1' and not paused then
   if ARGV[4] ~= '-1' or call('PTTL', KEYS[1]) ~= -2 then last, expires, keptUntil, parts = readHeader(KEYS[1]) end
   if expires == 0 and not parts then
     local token, ttl = numberAfter(last, KEYS[4]), ARGV[2] + 0
-    writeHeader(KEYS[1], ARGV[4] + 0, ttl / 1000, token, now + ttl, keptUntil, false, token, ARGV[2], now, ARGV[3], ARGV[1])
+    local ok, err = pcall(writeHeader, KEYS[1], ARGV[4] + 0, ttl / 1000, token, now + ttl, keptUntil, false, token, ARGV[2], now, ARGV[3], ARGV[1])
+    if not ok then abortGrant(err, KEYS[1], last, keptUntil) end
     return token
   end
 end

@@ -62,10 +62,12 @@ return serveAll(n, function(i)
     return {0, holder, heldToken, expires - now, 0, 0}
   end
   local token = tokenAfter(last, KEYS[2 * n + i])
+  local ok, err
   if absent and token == now then
-    create(record, owner, ttl)
+    ok, err = pcall(create, record, owner, ttl)
   else
-    writeHeader(record, i <= kept and standard or -1, ttl / 1000, token, now + ttl, keptUntil, false, token, ttl, now, channel, owner)
+    ok, err = pcall(writeHeader, record, i <= kept and standard or -1, ttl / 1000, token, now + ttl, keptUntil, false, token, ttl, now, channel, owner)
   end
+  if not ok then abortGrant(err, record, last, keptUntil) end
   return token
 end)

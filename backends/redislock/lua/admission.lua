@@ -24,3 +24,10 @@ local function held(lock, position, ticket)
   return {paused and 3 or 0, g.owner, g.token, remaining(g.expires, g.ttl), position, ticket}
 end
 
+-- Removes the grant of a script that has failed; see abortGrant. The owner must have had no
+-- grant before this script. Each step can fail as the script has, after the writes that matter.
+local function undoGrant(lock, owner)
+  if lock.kind or lock.sole and lock.sole.owner == owner then pcall(removeGrant, lock, owner) end
+  pcall(save, lock)
+end
+

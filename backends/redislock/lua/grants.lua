@@ -36,7 +36,11 @@ local function putGrant(lock, g)
     lock.sole = g
     return
   end
-  if not lock.kind then clearOrphan(lock.holders) end
+  if not lock.kind then
+    clearOrphan(lock.holders)
+    -- The set does not exist yet. If PEXPIRE failed only later, the set would count as foreign.
+    call('PEXPIRE', lock.holders, 1)
+  end
   lock.kind = lock.kind or g.kind
   call('ZADD', lock.holders, decimal(g.expires), g.owner)
   call('HSET', lock.key, 'm', lock.kind, 'o' .. g.owner, pack(g.token, g.ttl, g.since, g.channel))

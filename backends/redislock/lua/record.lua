@@ -87,3 +87,15 @@ local function writeHeader(key, retention, lease, last, expires, keptUntil, part
   error(err, 0)
 end
 
+-- Removes the grant of a free key that this script has written, and raises the error that has
+-- stopped it. Redis does not roll back, and neither can a client: a duplicate of its request
+-- may have been given the grant by then.
+local function abortGrant(err, key, last, keptUntil)
+  if keptUntil == 0 then
+    redis.pcall('HDEL', key, 'h')
+  else
+    redis.pcall('HSET', key, 'h', pack(last, 0, keptUntil, false))
+  end
+  error(err, 0)
+end
+

@@ -27,7 +27,13 @@ if repeated or (firstWaiter() or owner) == owner and not lock.owner then
   lock.vote = math.max(lock.vote, vote)
   renew(lock, ttl)
   save(lock, not repeated)
-  retain(lock, retention, mark, field)
+  local ok, err = pcall(retain, lock, retention, mark, field)
+  if not ok then
+    -- Redis does not roll back, and the client takes a denied command for a vote without effect.
+    if not repeated then lock.owner = nil end
+    save(lock)
+    error(err, 0)
+  end
   return {repeated and 2 or 1, now, lock.token, '', 0, 1, ticket, queued, runID}
 end
 
