@@ -184,4 +184,11 @@ var failoverMutants = []mutant{
 		new:  "keyErr == nil && current == key",
 		pkg:  "./tests/redislock", test: "^TestSafeFailoverMarkerMigrates$",
 	},
+	{
+		name: "redis/repeated-request-needs-no-replica",
+		file: "backends/redislock/acquire.go",
+		old:  "err == nil && reply.Unacked != nil",
+		new:  "err == nil && reply.Unacked != nil && !rollback.Forbidden(ctx)",
+		pkg:  "./tests/redislock", test: "^TestRepeatedRequestNeedsItsOwnAcknowledgement$",
+	},
 }

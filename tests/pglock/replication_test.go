@@ -125,6 +125,16 @@ func (r *fixture) writes(b, local tableBackend) map[string]func(key string) erro
 	waiter := func(key string) driver.Request {
 		return driver.Request{Key: key, Owner: "waiter", TTL: time.Minute, Limit: 1, Enqueue: true}
 	}
+	reader := func(key string) driver.Request {
+		return driver.Request{Key: key, Owner: "a", TTL: time.Minute, Limit: 1, Mode: driver.Shared}
+	}
+	// The unreplicated lease is long enough already, so the renewal changes no value.
+	renewBriefly := func(req driver.Request) error {
+		batch := []driver.Renewal{{Lease: r.Granted(local, req)}}
+		batch[0].Lease.TTL = time.Second
+		b.Extend(r.Ctx(), batch)
+		return batch[0].Err
+	}
 	leases := map[string]driver.Lease{}
 	awaited := func(key string) driver.Lease {
 		if _, ok := leases[key]; !ok {
@@ -140,6 +150,10 @@ func (r *fixture) writes(b, local tableBackend) map[string]func(key string) erro
 			r.Granted(local, alone(key, "a"))
 			return acquire(driver.Request{Key: key, Owner: "a", TTL: time.Second, Limit: 1})
 		},
+		"shared":                      func(key string) error { return acquire(reader(key)) },
+		"shorter renewal of a lock":   func(key string) error { return renewBriefly(alone(key, "a")) },
+		"shorter renewal of a reader": func(key string) error { return renewBriefly(reader(key)) },
+		"shorter renewal of a permit": func(key string) error { return renewBriefly(permit(key, "a", 2)) },
 		"poll after a hand-over": func(key string) error {
 			if _, done := leases[key]; !done {
 				r.Must(local.Release(r.Ctx(), awaited(key)))
