@@ -249,4 +249,25 @@ var storeMutants = []mutant{
 		new:  "s.after(t.TTL)",
 		pkg:  "./backends/sqlitelock", test: "^TestDeadWaiters$",
 	},
+	{
+		name: "quorum/doubt-is-ignored",
+		file: "backends/redislock/internal/quorum/acquire.go",
+		old:  "b.readyToContact(ctx)",
+		new:  "b.ready(ctx)",
+		pkg:  "./tests/redislock", test: "^TestNewQuorumGrantsWhenAllNodesRespond$",
+	},
+	{
+		name: "quorum/doubt-after-one-cut",
+		file: "backends/redislock/internal/quorum/session.go",
+		old:  "attempt == setupAttempts",
+		new:  "attempt == 1",
+		pkg:  "./tests/redislock", test: "^TestNewQuorumSurvivesACutAtEachRequest$",
+	},
+	{
+		name: "quorum/doubt-ends-with-an-empty-majority",
+		file: "backends/redislock/internal/quorum/bootstrap.go",
+		old:  "len(tests.values) == len(b.nodes)",
+		new:  "tests.hasMajority()",
+		pkg:  "./tests/redislock", test: "^TestQuorumInDoubtKeepsAnEarlierHolder$",
+	},
 }

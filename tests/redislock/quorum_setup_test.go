@@ -137,8 +137,6 @@ func TestQuorumForgetsSetupFailures(t *testing.T) {
 				t.Fatalf("%v, want a refusal", err)
 			}
 			faulty(q, false)
-			// A connection that was cut is a cause of its own: a new quorum needs all its nodes.
-			eventually(t, "the client has noticed the cut", func() bool { return clients[2].Ping(t.Context()).Err() == nil })
 			mustAcquire(t, b, request("k", "a", time.Minute))
 		})
 	}

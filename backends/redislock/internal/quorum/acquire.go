@@ -31,8 +31,8 @@ func (b *Backend) Acquire(ctx context.Context, req driver.Request) (driver.Lease
 	if err := b.opts.checkTTL(req.TTL); err != nil {
 		return driver.Lease{}, err
 	}
-	if err := b.ready(ctx); err != nil {
-		return driver.Lease{}, err
+	if err := b.readyToContact(ctx); err != nil {
+		return driver.Lease{}, keepWaiting(req, err)
 	}
 	ref := b.owners.open(req.Key, req.Owner)
 	defer ref.close()

@@ -26,7 +26,7 @@ func (b *Backend) Check(ctx context.Context) ([]driver.Finding, error) {
 	setUp := sync.OnceValue(func() bool {
 		err := b.ready(ctx)
 		usable, _ := b.setupResult()
-		return err == nil && usable >= b.majority
+		return err == nil && usable >= b.majority && b.setup.currentDoubt() == nil
 	})
 	wg.Go(func() { setUp() })
 	for i, n := range b.nodes {
@@ -39,7 +39,11 @@ func (b *Backend) Check(ctx context.Context) ([]driver.Finding, error) {
 	}
 	wg.Wait()
 	report := doctor.Report{Findings: check.Merge(checks...)}
-	b.checkMajority(&report, int(voters.Load()))
+	if doubt := b.setup.currentDoubt(); doubt != nil && doubt.hasMajority() {
+		report.Addf(checkQuorum, driver.SeverityCritical, "start all nodes, or wait", "%v", doubt)
+	} else {
+		b.checkMajority(&report, int(voters.Load()))
+	}
 	checkDuplicates(&report, checks)
 	return check.Finish(ctx, report.Findings)
 }

@@ -37,7 +37,7 @@ type view struct {
 }
 
 func (b *Backend) readViews(ctx context.Context, key string, s schedule) ([]view, error) {
-	if err := b.ready(ctx); err != nil {
+	if err := b.readyToContact(ctx); err != nil {
 		return nil, err
 	}
 	call := server.Call{Script: inspectScript, Keys: b.keys(key), Args: []any{server.Micros(b.opts.quarantine())}}
@@ -110,7 +110,7 @@ func commonWaiters(views []view) (waiters []driver.WaiterInfo) {
 
 // List implements [driver.Inspector].
 func (b *Backend) List(ctx context.Context, prefix, after string, limit int) ([]driver.KeyInfo, error) {
-	if err := b.ready(ctx); err != nil {
+	if err := b.readyToContact(ctx); err != nil {
 		return nil, err
 	}
 	return b.lister.List(ctx, prefix, after, limit)

@@ -11,15 +11,17 @@ var lua embed.FS
 
 // The last file of each script describes its arguments and its reply.
 var (
-	acquireScript   = server.NewScript(lua, "record", "queue", "marker", "acquire").Cancellable()
-	commitScript    = server.NewScript(lua, "record", "commit")
-	rollbackScript  = server.NewScript(lua, "record", "queue", "rollback").Cancellable()
-	releaseScript   = server.NewScript(lua, "record", "queue", "marker", "release")
-	extendScript    = server.NewScript(lua, "record", "marker", "extend")
-	restoreScript   = extendScript.Cancellable()
-	inspectScript   = server.NewScript(lua, "record", "marker", "inspect")
-	contactScript   = server.NewScript(lua, "record", "marker", "contact")
-	bootstrapScript = server.NewScript(lua, "bootstrap")
+	acquireScript  = server.NewScript(lua, "record", "queue", "marker", "acquire").Cancellable()
+	commitScript   = server.NewScript(lua, "record", "commit")
+	rollbackScript = server.NewScript(lua, "record", "queue", "rollback").Cancellable()
+	releaseScript  = server.NewScript(lua, "record", "queue", "marker", "release")
+	extendScript   = server.NewScript(lua, "record", "marker", "extend")
+	restoreScript  = extendScript.Cancellable()
+	inspectScript  = server.NewScript(lua, "record", "marker", "inspect")
+	contactScript  = server.NewScript(lua, "record", "marker", "contact")
+
+	bootstrapScript   = server.NewScript(lua, "instance", "bootstrap")
+	provisionalScript = server.NewScript(lua, "instance", "provisional")
 )
 
 // keys returns the names of a lock's record and queue, and the node's keys.

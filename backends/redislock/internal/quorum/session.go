@@ -4,15 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"sync"
 	"time"
 
-	"github.com/redis/go-redis/v9"
-
 	"github.com/go-dlm/dlm/backends/redislock/internal/server"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
-	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
 const (
@@ -20,9 +18,8 @@ const (
 	setupTimeout = 5 * time.Second
 	// setupPause separates the tests of a minority that has failed.
 	setupPause = time.Second
-	// These limit the wait for another client that is bootstrapping the quorum.
-	bootstrapPolls = 10
-	bootstrapPause = 20 * time.Millisecond
+	// setupAttempts limits how often a step of the setup is sent over connections that break.
+	setupAttempts = 3
 )
 
 // setup schedules the tests of the nodes.
@@ -30,8 +27,11 @@ type setup struct {
 	mu      sync.Mutex
 	running bool
 	nextRun time.Time
-	// gate is closed at the end of the last run that began while calls could not succeed.
-	gate chan struct{}
+	// done is closed at the end of the last run that began while calls could not succeed.
+	// gate is closed then too, or as soon as that run has set doubt.
+	gate, done chan struct{}
+	// doubt is set while the quorum may be new; see bootstrap.go.
+	doubt *doubtError
 }
 
 // ready starts every call. Until a majority is usable, it waits for a running setup: a
@@ -70,20 +70,29 @@ func (b *Backend) startSetupIfDue() (gate <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	usable, duplicate := b.setupResult()
-	blocked := usable < b.majority || duplicate != nil
-	if usable == len(b.nodes) || s.running || !blocked && time.Now().Before(s.nextRun) {
+	blocked := usable < b.majority || duplicate != nil || s.doubt != nil
+	due := blocked || usable < len(b.nodes) && !time.Now().Before(s.nextRun)
+	if s.running || !due {
 		return s.gate
 	}
-	done := make(chan struct{})
-	if s.running = true; blocked {
-		s.gate = done
+	s.running = true
+	opened, done := make(chan struct{}), make(chan struct{})
+	if blocked {
+		s.gate, s.done = opened, done
 	}
+	openGate := sync.OnceFunc(func() { close(opened) })
 	b.spawn(func() {
 		defer close(done)
-		b.setUpNodes(context.Background(), blocked)
+		defer openGate()
+		doubt := b.setUpNodes(context.Background(), blocked, func(doubt *doubtError) {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			s.doubt = doubt
+			openGate()
+		})
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.running, s.nextRun = false, time.Now().Add(setupPause)
+		s.running, s.nextRun, s.doubt = false, time.Now().Add(setupPause), doubt
 	})
 	return s.gate
 }
@@ -92,19 +101,20 @@ func (b *Backend) startSetupIfDue() (gate <-chan struct{}) {
 type nodeState struct {
 	runID    string // empty without INFO
 	instance string // identifies the server process
-	empty    bool   // it has no marker
+	empty    bool   // it has no marker, or a provisional one
 }
 
 func (s nodeState) inUse() bool { return !s.empty }
 
 // setUpNodes tests all nodes and bootstraps a new quorum, or tests only those that have failed.
-func (b *Backend) setUpNodes(ctx context.Context, all bool) {
+// If the quorum may be new, it reports that while it waits for nodes, and returns it if they fail.
+func (b *Backend) setUpNodes(ctx context.Context, all bool, report func(*doubtError)) *doubtError {
 	r := broadcast(ctx, b, longRound, func(ctx context.Context, n *node) (state nodeState, err error) {
 		if !all && n.setupError() == nil {
 			return state, nil
 		}
 		err = server.UntilClosed(ctx, b.tasks, func(ctx context.Context) (err error) {
-			state, err = b.testNode(ctx, n)
+			state, err = repeatIfCut(func() (nodeState, error) { return b.testNode(ctx, n) })
 			return err
 		})
 		if err != nil {
@@ -113,18 +123,30 @@ func (b *Backend) setUpNodes(ctx context.Context, all bool) {
 		}
 		return state, b.admit(n, state.runID)
 	})
+	if all {
+		if mayBeNew, doubt := b.decideIfNew(r, report); mayBeNew {
+			r.stopRequests(0)
+			return doubt
+		}
+	}
 	// Once a majority is known to be in use, nothing depends on the other nodes.
 	r.wait(ctx, func() bool { return r.count(nodeState.inUse) >= b.majority })
 	r.waitAtMost(ctx, b.opts.NodeTimeout)
-	switch inUse := r.count(nodeState.inUse); {
-	case !all, len(r.values) < len(b.nodes):
-	case inUse == 0:
-		// All nodes are empty, so the quorum is new and may vote at once.
-		broadcast(ctx, b, longRound, func(ctx context.Context, n *node) (string, error) {
-			return b.bootstrap(ctx, n, r.results[n.index].value.instance)
-		}).waitAll(ctx)
-	case inUse < len(b.nodes):
+	if all && len(r.values) == len(b.nodes) && r.count(nodeState.inUse) < len(b.nodes) {
 		b.awaitBootstrap(b.tasks.Context())
+	}
+	return nil
+}
+
+// repeatIfCut repeats an idempotent request whose connection has broken.
+func repeatIfCut[T any](request func() (T, error)) (T, error) {
+	for attempt := 1; ; attempt++ {
+		value, err := request()
+		broken := isNetworkError(err) || errors.Is(err, net.ErrClosed)
+		cut := broken && !server.NotConnected(err) && !server.IsTimeout(err)
+		if !cut || attempt == setupAttempts {
+			return value, err
+		}
 	}
 }
 
@@ -172,34 +194,4 @@ func (b *Backend) contact(ctx context.Context, conn *server.Conn) (time.Duration
 		return 0, err
 	}
 	return reply.Duration(), reply.Err()
-}
-
-// readMarker returns a node's marker, or "" if it has none.
-func (b *Backend) readMarker(ctx context.Context, n *node) (string, error) {
-	value, err := n.conn.Command(ctx, "get", b.markerKey())
-	if err != nil && !errors.Is(err, redis.Nil) {
-		return "", server.Classify(err)
-	}
-	marker, _ := value.(string)
-	return marker, nil
-}
-
-// bootstrap marks a node as new if it is still the given instance, and returns its instance.
-func (b *Backend) bootstrap(ctx context.Context, n *node, instance string) (string, error) {
-	reply, err := n.conn.Do(ctx, server.Call{Script: bootstrapScript, Keys: []string{b.markerKey()}, Args: []any{instance}})
-	if err != nil {
-		return "", err
-	}
-	return reply.Text(), reply.Err()
-}
-
-// awaitBootstrap gives another client time to mark the remaining nodes. Those that stay
-// empty have lost their data.
-func (b *Backend) awaitBootstrap(ctx context.Context) {
-	for range bootstrapPolls {
-		markers, _ := read(ctx, b, longRound, b.readMarker)
-		if !slices.Contains(markers, "") || task.Sleep(ctx, bootstrapPause) != nil {
-			return
-		}
-	}
 }

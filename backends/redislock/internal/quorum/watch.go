@@ -47,7 +47,7 @@ func (b *Backend) Listen(ctx context.Context, manager string, handle func(driver
 func (b *Backend) contactAfterSetup(ctx context.Context, n *node) {
 	ctx, cancel := context.WithTimeout(ctx, setupTimeout)
 	defer cancel()
-	if b.ready(ctx) == nil {
+	if b.readyToContact(ctx) == nil {
 		_, _ = b.contact(ctx, n.conn) // otherwise the next request starts it
 	}
 }
