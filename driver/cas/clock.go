@@ -20,7 +20,7 @@ func (b *Backend) spared(e entry) time.Duration { return b.remaining(e.timer, e.
 // sparedAsOf is spared for a record whose last write was at this time. If that write started
 // the timer, its length is known, and earlier gains do not count.
 func (b *Backend) sparedAsOf(e entry, written time.Time) time.Duration {
-	if e.Due == b.due(written, e.Left) {
+	if e.Due == b.due(e.timer, written) {
 		return b.remaining(e.timer, e.Left)
 	}
 	return b.spared(e)
@@ -33,9 +33,4 @@ func (b *Backend) remaining(t timer, length time.Duration) time.Duration {
 	}
 	expiry := time.Unix(0, t.Due).Add(b.opts.ClockSkew)
 	return min(b.clock.Bound().Remaining(expiry, length), t.Left)
-}
-
-// due returns [timer.Due] for a timer that had this much left at a write.
-func (b *Backend) due(written time.Time, left time.Duration) int64 {
-	return written.Add(b.opts.ClockResolution + left).UnixNano()
 }

@@ -101,9 +101,14 @@ func (b *Backend) stamp(s *state, written time.Time) {
 	}
 	for _, t := range s.timers() {
 		if t.Due == 0 && t.Serial != "" {
-			t.Due = b.due(written, t.Left)
+			t.Due = b.due(*t, written)
 		}
 	}
+}
+
+// due returns the end, by the store's clock, of a timer that started with a write at this time.
+func (b *Backend) due(t timer, written time.Time) int64 {
+	return written.Add(b.opts.ClockResolution + t.Left).UnixNano()
 }
 
 // newerThan reports whether v is a later version of the same record.

@@ -95,17 +95,19 @@ func (s steppedStore) slewed(t *testing.T) {
 // before the large step is spared for it.
 func (s steppedStore) heals(t *testing.T) {
 	f := rig.Fixture{T: t}
-	rival := s.running(f)
-	older := fill(f, s.running(f), time.Hour)
+	holder, rival := s.running(f), s.running(f)
+	older := fill(f, holder, time.Hour)
 	s.stepPast(time.Hour)
 	readClock(f, rival)
+	readClock(f, holder)
 	s.wall.Slew(t, 0.1, 2*time.Second)
-	outlive(f, s.running(f), rival)
+	outlive(f, holder, rival)
 	wantRefusals(f, rival, older)
 }
 
-// records checks that Redis, which deletes a record by its own clock, keeps it for long enough.
-// The holder has used up the keys whose records are kept anyway.
+// records checks that a record outlasts a gain that its remover has not seen. On Redis that is
+// the server, and the holder first uses up the keys whose records are kept anyway. On PostgreSQL
+// it is a new process, which sweeps at about every tenth new key.
 func (s steppedStore) records(t *testing.T) {
 	f := rig.Fixture{T: t}
 	holder, rival := s.running(f), s.running(f)
@@ -116,6 +118,10 @@ func (s steppedStore) records(t *testing.T) {
 		readClock(f, holder)
 		requests := fill(f, holder, lease)
 		s.wall.Step(lease + gain)
+		newcomer := s.running(f)
+		for range 100 {
+			f.Granted(newcomer, exclusive(rig.Namespace(), "newcomer"))
+		}
 		wantRefusals(f, rival, requests)
 	}
 }

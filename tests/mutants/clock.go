@@ -157,6 +157,13 @@ var clockMutants = []mutant{
 		pkg:  "./tests/allstores", test: "^TestClockSetForward$/^postgres$/^Rivals$",
 	},
 	{
+		name: "clock/postgres-sweep-has-no-margin",
+		file: "backends/pglock/sql/table/keys.sql",
+		old:  "t - h.ttl / 10",
+		new:  "t",
+		pkg:  "./tests/allstores", test: "^TestClockSetForward$/^postgres$/^Records$",
+	},
+	{
 		name: "clock/postgres-sweeps-held-keys",
 		file: "backends/pglock/sql/table/keys.sql",
 		old:  "(k.owner IS NULL OR k.expires",

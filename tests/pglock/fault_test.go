@@ -592,6 +592,7 @@ func TestSweep(t *testing.T) {
 	n := 0
 	r.Until("nothing of them is left", func() bool {
 		r.s.MustDo("postgres", "update dlm.keys set stays = 0, last = last + 1000000000000 where key like 'dead%'::bytea and stays <> 0")
+		r.s.MustDo("postgres", "update dlm.holds set expires = expires - 60000000")
 		for range 10 { // about one new key in ten starts a sweep
 			n++
 			r.Must(b.Release(t.Context(), r.Granted(b, alone(fmt.Sprint("live", n), "a"))))

@@ -78,6 +78,9 @@ END $$;
 
 -- Deletes up to portion obsolete rows from each table, without waiting for locks. With
 -- portion 20 for every tenth new key, it deletes keys twice as fast as they appear.
+--
+-- Any client sweeps, also one that has not seen the clock gain time. So an expired grant stays
+-- for at least 30 s, and for the tenth of its TTL that a fast clock can gain.
 CREATE OR REPLACE FUNCTION dlm.sweep_v1(portion int) RETURNS void
 LANGUAGE plpgsql SET enable_seqscan = off AS $$
 DECLARE
@@ -91,9 +94,9 @@ BEGIN
 	END;
 	DELETE FROM dlm.tickets WHERE ctid = ANY (ARRAY(
 		SELECT s.ctid FROM dlm.tickets s WHERE s.dies <= t ORDER BY s.dies LIMIT portion FOR UPDATE SKIP LOCKED));
-	-- After a second, no cached number of holders includes an expired row.
+	-- By then, no cached number of holders includes an expired row.
 	DELETE FROM dlm.holds WHERE ctid = ANY (ARRAY(
-		SELECT h.ctid FROM dlm.holds h WHERE h.expires <= t - 1000000 AND h.expires <= least(t, BOUND_TIME(h.ttl))
+		SELECT h.ctid FROM dlm.holds h WHERE h.expires <= t - 30000000 AND h.expires <= least(t - h.ttl / 10, BOUND_TIME(h.ttl))
 		ORDER BY h.expires LIMIT portion FOR UPDATE SKIP LOCKED));
 	IF NOT EXISTS (SELECT FROM dlm.keys k WHERE k.stays <= t) THEN
 		RETURN;
@@ -103,7 +106,7 @@ BEGIN
 		WITH gone AS (
 			DELETE FROM dlm.keys WHERE key = ANY (ARRAY(
 				SELECT k.key FROM dlm.keys k
-				WHERE k.stays <= t AND (k.owner IS NULL OR k.expires <= least(t, BOUND_TIME(k.ttl)))
+				WHERE k.stays <= t AND (k.owner IS NULL OR k.expires <= least(t - k.ttl / 10, BOUND_TIME(k.ttl)))
 					AND NOT EXISTS (SELECT FROM dlm.tickets s WHERE s.key = k.key)
 					AND NOT EXISTS (SELECT FROM dlm.holds h WHERE h.key = k.key)
 				ORDER BY k.stays LIMIT portion FOR UPDATE OF k SKIP LOCKED))
