@@ -14,22 +14,25 @@ import (
 	"github.com/go-dlm/dlm/internal/backend/intent"
 	"github.com/go-dlm/dlm/internal/backend/task"
 	"github.com/go-dlm/dlm/internal/mysqlurl"
+	"github.com/go-dlm/dlm/internal/pace"
 )
 
 const (
-	// minSilence is how long a statement must have waited for its timeout to cast doubt on
-	// the other connections.
-	minSilence = 100 * time.Millisecond
+	// These bound how long a statement must have waited for its timeout to cast doubt on the
+	// other connections. Neither ends a statement for which a caller waits.
+	minSilence, maxSilence = 100 * time.Millisecond, 15 * time.Second
 	// maxAttempts bounds the repeats of a statement that the server rolls back.
 	maxAttempts = 10
 )
 
 // pool lends the connections of a [sql.DB], and replaces those that are of no use.
 type pool struct {
-	db *sql.DB
+	db      *sql.DB
+	reserve *reserve // nil if the pool serves no backend
 	// generation counts the calls of closeIdle.
 	generation atomic.Int64
 	statements statements
+	responses  pace.Estimate
 }
 
 // withConn calls use with one connection, so that database/sql repeats nothing, and
@@ -47,8 +50,15 @@ func (p *pool) withConn(ctx context.Context, use func(context.Context, *sql.Conn
 		if err != nil {
 			return err
 		}
-		defer c.Close()
+		kept := false
+		defer func() {
+			if !kept {
+				_ = c.Close() // it may have been discarded
+			}
+		}()
 		err = p.useConn(ctx, c, use)
+		intact := err == nil || hasNumber(err, erDuplicateKey, erLockWait)
+		kept = intact && p.reserve.keep(c)
 		if !errors.Is(err, errSession) || idle < 0 || p.exhausted() {
 			return err
 		}
@@ -68,9 +78,10 @@ func (p *pool) useConn(ctx context.Context, c *sql.Conn, use func(context.Contex
 	err := classify(ctx, use(ctx, c))
 	if err == nil {
 		p.statements.markAnswered()
+		p.responses.Observe(time.Since(start))
 		return nil
 	}
-	silent := errors.Is(err, context.DeadlineExceeded) && time.Since(start) >= minSilence
+	silent := errors.Is(err, context.DeadlineExceeded) && time.Since(start) >= p.responses.Patience(minSilence, maxSilence)
 	if silent || problemOf(err) == ProblemReadOnly || errors.Is(err, mysql.ErrInvalidConn) || errors.Is(err, sqldriver.ErrBadConn) {
 		discard(c)
 		if p.generation.CompareAndSwap(generation, generation+1) {
@@ -83,11 +94,11 @@ func (p *pool) useConn(ctx context.Context, c *sql.Conn, use func(context.Contex
 // borrow waits for one of the pool's own connections if the server refuses another.
 func (p *pool) borrow(ctx context.Context) (*sql.Conn, error) {
 	for failures := 0; ; failures++ {
-		c, err := p.db.Conn(ctx)
+		c, err := p.connect(ctx)
 		if err == nil {
 			return c, nil
 		}
-		if !tooManyConnections(err) || failures == maxAttempts || p.db.Stats().OpenConnections == 0 || task.Sleep(ctx, task.Backoff(failures)) != nil {
+		if !tooManyConnections(err) || failures == maxAttempts || p.db.Stats().OpenConnections == 0 || task.Sleep(ctx, pace.Retry(failures)) != nil {
 			return nil, notSent(ctx, err)
 		}
 	}
@@ -95,6 +106,9 @@ func (p *pool) borrow(ctx context.Context) (*sql.Conn, error) {
 
 // closeIdle closes the idle connections, which probably share the fate of one that has failed.
 func (p *pool) closeIdle() {
+	if c := p.reserve.take(); c != nil {
+		discard(c)
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), minSilence) // another caller may take the last one
 	defer cancel()
 	for n := p.db.Stats().Idle; n > 0 && p.db.Stats().Idle > 0; n-- {

@@ -33,7 +33,7 @@ var casMutants = []mutant{
 	{
 		name: "cas/renewal-keeps-its-serial",
 		file: "driver/cas/step.go",
-		old:  "		s.restart(lease.Owner)",
+		old:  "		s.restart(lease.Owner, s.entries[lease.Owner].cover)",
 		new:  "		s.changed = true",
 		pkg:  "./driver/cas", test: "^TestClientsWithDifferentDeadlines$",
 	},
@@ -59,13 +59,6 @@ var casMutants = []mutant{
 		pkg:  "./driver/cas", test: "^TestWithdrawalVoidsDelayedWrite$",
 	},
 	{
-		name: "cas/waiters-never-pause",
-		file: "driver/cas/crowd.go",
-		old:  "if s.yields && e.PauseUntil > 0 {",
-		new:  "if s.yields && e.PauseUntil < 0 {",
-		pkg:  "./driver/cas", test: "^TestDistantHolderOutlastsBusyClient$",
-	},
-	{
 		name: "cas/sweep-trusts-client-clock",
 		file: "driver/cas/cleanup.go",
 		old:  "asOf = rec.Now",
@@ -75,8 +68,8 @@ var casMutants = []mutant{
 	{
 		name: "cas/held-record-makes-room",
 		file: "driver/cas/room.go",
-		old:  " && v.vacant(b.now())",
-		new:  "",
+		old:  " && v.vacant(b.now()) && !b.awaitsFirstGrant(v, rec) && !b.mayBeRenewed(ctx, rec.Key, v)",
+		new:  " && !b.awaitsFirstGrant(v, rec)",
 		pkg:  "./driver/cas", test: "^TestStoreThatStaysFull$",
 	},
 	{

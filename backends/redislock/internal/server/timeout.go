@@ -14,13 +14,17 @@ import (
 // already slow. So a renewal waits for as long as its context allows. Other requests do
 // so while responses take a good part of the read timeout, because the next may exceed it.
 
-// maxReadTimeout bounds how long a dead connection keeps its place in the pool.
+// maxReadTimeout bounds how long a dead connection keeps its place in the pool. A renewal that
+// it ends has had a minute, and has been repeated meanwhile.
 const maxReadTimeout = time.Minute
 
 // patience lets a request to a node wait until the deadline of ctx. It returns nil if the
 // client's own timeouts apply. The cluster is set if the request is sent through its client.
 func (c *Conn) patience(ctx context.Context, node *redis.Client, cluster *redis.ClusterClient, renewal bool) *redisclient.Patience {
 	deadline, ok := ctx.Deadline()
+	if ok && renewal && node != nil && redisclient.Exhausted(node) {
+		return redisclient.NewPatience(node, cluster, min(max(time.Until(deadline), time.Millisecond), maxReadTimeout)).OnSpare()
+	}
 	// The main pool may have no second connection for a retry.
 	if !ok || node == nil || !renewal && !c.slow.Load() || c.UsesMainPool() {
 		return nil
@@ -45,7 +49,8 @@ func (c *Conn) expectSlowLogin() {
 	}
 }
 
-// observeDuration records whether a request that began at start came near the read timeout.
+// observeDuration records whether a request that began at start, or a recent response, came
+// near the read timeout.
 func (c *Conn) observeDuration(start time.Time) {
 	var timeout time.Duration
 	switch {
@@ -54,7 +59,7 @@ func (c *Conn) observeDuration(start time.Time) {
 	case c.Cluster != nil:
 		timeout = c.Cluster.Options().ReadTimeout
 	}
-	c.slow.Store(time.Since(start) > timeout/4)
+	c.slow.Store(max(time.Since(start), c.latency.Slowest()) > timeout/4)
 }
 
 // Latency returns how long the slowest recent pipeline took to succeed, or 0 before the first.

@@ -59,8 +59,8 @@ func (c *Conn) IsSingle(ctx context.Context) bool {
 }
 
 // RenewsTogether is [Conn.IsSingle] for renewals, which look again for every lock that
-// they miss. They do not wait to repeat a survey, and a server that is too slow for one
-// does not get a script for each lock.
+// they miss. They wait only for the first survey, and for an eighth of their time. It then
+// goes on without them, and a server that slow does not get a script for each lock.
 func (c *Conn) RenewsTogether(ctx context.Context) bool {
 	if c.mayBeSharded() {
 		return false
@@ -68,8 +68,24 @@ func (c *Conn) RenewsTogether(ctx context.Context) bool {
 	if t, ok := c.topology.surveyor.Last(); ok {
 		return t.Layout == redisclient.Single
 	}
-	t, err := c.Survey(ctx)
-	return IsTimeout(err) || err == nil && t.Layout == redisclient.Single
+	together := make(chan bool, 1)
+	go func() {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxReadTimeout)
+		defer cancel()
+		t, err := c.Survey(ctx)
+		together <- IsTimeout(err) || err == nil && t.Layout == redisclient.Single
+	}()
+	var overdue <-chan time.Time
+	if deadline, ok := ctx.Deadline(); ok {
+		overdue = time.After(time.Until(deadline) / 8)
+	}
+	select {
+	case result := <-together:
+		return result
+	case <-overdue:
+	case <-ctx.Done():
+	}
+	return true
 }
 
 func (c *Conn) mayBeSharded() bool {
