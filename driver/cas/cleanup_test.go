@@ -97,6 +97,14 @@ func (u undated) Get(ctx context.Context, key string) (cas.Record, error) {
 	return rec, err
 }
 
+func (u undated) List(ctx context.Context, prefix, after string, limit int) ([]cas.Record, error) {
+	page, err := u.conn.List(ctx, prefix, after, limit)
+	for i := range page {
+		page[i].Now = time.Time{}
+	}
+	return page, err
+}
+
 func TestClockOfAClientSweepsNoLock(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -121,3 +121,27 @@ func TestTimerLongerThanItsTTLSurvivesAStep(t *testing.T) {
 		}
 	})
 }
+
+// A rival that has read the key knows that a new timer is younger than that read, even if it
+// has not seen the clock fall behind.
+func TestEarlierReadOfTheKeyCoversAnUnseenFall(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer()
+		holder, rival := s.open(t), s.open(t)
+		lease := acquire(t, holder, "k", "a", 30*time.Second)
+		time.Sleep(10 * time.Second)
+		isFree(t, rival)
+		s.locked(func() { s.offset = -35 * time.Second })
+		if err := extend(t.Context(), holder, lease); err != nil {
+			t.Fatal(err)
+		}
+		s.locked(func() { s.offset = 0 })
+		for _, wait := range []time.Duration{0, lease.TTL - 1} {
+			time.Sleep(wait)
+			if isFree(t, rival) {
+				t.Fatalf("the key is free after %v", wait)
+			}
+		}
+	})
+}

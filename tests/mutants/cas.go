@@ -49,7 +49,7 @@ var casMutants = []mutant{
 		file: "driver/cas/view.go",
 		old:  "byStore = max(byStore, previous.asked+t.Left)",
 		new:  "_ = previous.asked",
-		pkg:  "./driver/cas", test: "^TestStepOfTheStoreClockEndsNoLeaseEarly$",
+		pkg:  "./driver/cas", test: "^TestEarlierReadOfTheKeyCoversAnUnseenFall$",
 	},
 	{
 		name: "cas/delayed-write-survives-withdrawal",
