@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/go-dlm/dlm/driver"
@@ -22,12 +21,14 @@ func (b *Backend) Extend(ctx context.Context, renewals []driver.Renewal) {
 	}
 	start := time.Now()
 	held, stale := b.grantsOf(renewals)
-	var renewing sync.WaitGroup
+	var renewSessions []func() error
 	for _, s := range stale {
-		renewing.Go(func() { b.sessions.TryRenew(ctx, s) }) // a failure only shortens the lease
+		renewSessions = append(renewSessions, func() error {
+			b.sessions.TryRenew(ctx, s) // a failure only shortens the lease
+			return nil
+		})
 	}
-	renewing.Wait()
-	versions, readErr := b.readVersions(ctx, b.renewalSlots, held)
+	versions, readErr := b.readVersions(ctx, b.renewalSlots, held, renewSessions...)
 	for i := range renewals {
 		lease := &renewals[i].Lease
 		r := renewal{entry: b.retain(lease.Key, lease.Owner), lease: lease, start: start, versions: versions, readErr: readErr, batched: len(renewals) > 1}

@@ -141,25 +141,31 @@ func (b *Backend) readPrefixes(ctx context.Context, slots chan struct{}, prefixe
 	return kvs, err
 }
 
-// readVersions returns the modify index of each ticket that still exists.
-func (b *Backend) readVersions(ctx context.Context, slots chan struct{}, list []*ticket) (map[*ticket]uint64, error) {
+// readVersions returns the modify index of each ticket that still exists. It first sends the
+// requests in before, but does not wait for them if they are slow.
+func (b *Backend) readVersions(ctx context.Context, slots chan struct{}, list []*ticket, before ...func() error) (map[*ticket]uint64, error) {
+	var mu sync.Mutex
 	versions := make(map[*ticket]uint64, len(list))
+	requests := before
 	for chunk := range slices.Chunk(list, maxTxnOps) {
 		names := make([]string, len(chunk))
 		for i, t := range chunk {
 			names[i] = t.name
 		}
-		kvs, err := b.readPrefixes(ctx, slots, names...)
-		if err != nil {
-			return versions, err
-		}
-		for _, t := range chunk {
-			if i := slices.IndexFunc(kvs, func(kv *api.KVPair) bool { return kv.CreateIndex == t.create && kv.Key == t.name }); i >= 0 {
-				versions[t] = kvs[i].ModifyIndex
+		requests = append(requests, func() error {
+			kvs, err := b.readPrefixes(ctx, slots, names...)
+			mu.Lock()
+			defer mu.Unlock()
+			for _, t := range chunk {
+				if i := slices.IndexFunc(kvs, func(kv *api.KVPair) bool { return kv.CreateIndex == t.create && kv.Key == t.name }); i >= 0 {
+					versions[t] = kvs[i].ModifyIndex
+				}
 			}
-		}
+			return err
+		})
 	}
-	return versions, nil
+	err := overlapIfSlow(requests)
+	return versions, err
 }
 
 // read returns the current snapshot of a lock.

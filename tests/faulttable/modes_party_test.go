@@ -24,8 +24,24 @@ type party struct {
 	leave context.CancelFunc // ends ctx
 	calls sync.WaitGroup
 
-	holding atomic.Int64
-	served  atomic.Bool // it has had a lock
+	holding   atomic.Int64
+	served    atomic.Bool // it has had a lock
+	lastError atomic.Pointer[dlm.Event]
+}
+
+// Observe keeps the last failure, to explain why a party makes no progress.
+func (p *party) Observe(e dlm.Event) {
+	if e.Kind == dlm.EventStoreError {
+		p.lastError.Store(&e)
+	}
+}
+
+func (p *party) String() string {
+	text := fmt.Sprintf("%s holds %d", p.name, p.holding.Load())
+	if e := p.lastError.Load(); e != nil {
+		text += fmt.Sprintf(" (%s %s: %v)", e.Op, e.Key, e.Err)
+	}
+	return text
 }
 
 // call runs f in the background. It records a failure and starts f again, as a supervisor would.
@@ -36,7 +52,8 @@ func (p *party) call(f func(context.Context) error) {
 			switch {
 			case errors.Is(err, dlm.ErrLost):
 				p.ledger.losses.add(p, err)
-			case err == nil || p.ctx.Err() != nil:
+			// A release that outlasts its caller goes on in the background, and the next party waits for it.
+			case err == nil || p.ctx.Err() != nil || p.rival && p.served.Load():
 				return
 			default:
 				p.ledger.failures.add(p, err)

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/semaphore"
+
+	"github.com/go-dlm/dlm"
 )
 
 // modeRowsPerCore is how many rows run at once for each core. They mostly wait.
@@ -160,7 +162,7 @@ func (c *modeCell) connect(count int, rival bool) []*party {
 		for range count {
 			c.parties++
 			p := &party{name: fmt.Sprint(pick(rival, "rival", "holder"), c.parties), rival: rival, ledger: c.ledger}
-			p.manager = openManager(c.t, c.open, nil)
+			p.manager = openManager(c.t, c.open, &dlm.LockConfig{Observer: p})
 			p.ctx, p.leave = context.WithCancel(c.t.Context())
 			c.t.Cleanup(p.calls.Wait)
 			l, err := p.manager.TryLock(p.ctx, path.Join("first", c.mode.name, p.name), slowTTL)
@@ -192,7 +194,7 @@ func (c *modeCell) await(what string, parties []*party, met func(*party) bool) b
 	giveUp := time.Now().Add(slowPatience)
 	for slices.ContainsFunc(parties, func(p *party) bool { return !met(p) }) {
 		if time.Now().After(giveUp) {
-			c.t.Errorf("never happened: %s", what)
+			c.t.Errorf("never happened: %s: %v", what, parties)
 			return false
 		}
 		time.Sleep(100 * time.Millisecond)
