@@ -17,8 +17,9 @@
 // store's clock, and allows for the forward steps of that clock since its first request. An
 // earlier step can end a lease early; see [Options.IgnoreStoreClock].
 //
-// Waiters write to the holder's record. They write less often the longer the queue is,
-// and all pause while a renewal is overdue, so they cannot cost the holder its lock.
+// Holders and waiters of a key write the same record, and one write succeeds per round trip.
+// A holder that cannot wait for its turn renews in a record of its own, so no number of other
+// clients can cost it its lock. A grant or renewal counts only once the store has acknowledged it.
 //
 // # Slow stores
 //

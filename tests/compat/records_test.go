@@ -20,6 +20,8 @@ func passRecords(t *testing.T, writer, reader command) {
 	writer.output(t, "acquire", "--ttl=1s", "abandoned")
 	handles := []string{
 		acquire(writer, "--label=nightly-ü", "kept/exclusive"), acquire(writer, "--shared", "kept/shared"), acquire(writer, "--slots=2", "kept/permits"),
+		// With a short TTL and a second client, MySQL and Kubernetes store the grant with a cover.
+		acquire(writer, "--ttl=5m", "--shared", "kept/shared"),
 		acquire(reader, "--shared", "kept/shared"), acquire(reader, "--slots=2", "kept/permits"),
 	}
 	for _, args := range [][]string{{"kept/exclusive"}, {"kept/shared"}, {"--slots=2", "kept/permits"}} {
