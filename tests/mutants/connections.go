@@ -58,4 +58,20 @@ var connectionMutants = []mutant{
 		pkg:  "./tests/faulttable",
 		test: "^TestFaultTable$/^connections$/^daemon$/http1",
 	},
+	{
+		name: "connections/python-waiter-takes-the-last",
+		file: pythonSource + "_http.py",
+		old:  "elif reserved:",
+		new:  "elif False:",
+		pkg:  pythonTests + "test_http.py",
+		test: "test_holder_keeps_its_last_connection",
+	},
+	{
+		name: "connections/typescript-waiter-takes-the-last",
+		file: typeScriptSource + "transport.ts",
+		old:  "this.held.size > 0",
+		new:  "this.held.size < 0",
+		pkg:  typeScriptTests + "transport.test.ts",
+		test: "a holder keeps its last connection",
+	},
 }

@@ -237,6 +237,27 @@ def test_forms_of_responses(server, response, result, connections):
     assert len({request.port for request in server.seen}) == connections
 
 
+def test_holder_keeps_its_last_connection(server):
+    async def main():
+        http, node = Http(_config.load("dlm://a")), Node("127.0.0.1", server.server_port, "a")
+
+        def post(method):
+            return http.post(node, f"LockService/{method}", {}, bool, False)
+
+        await post("Acquire")
+        server.verify_request = lambda *_: False  # it closes each new connection
+        await post("Acquire")
+        http.holds_locks = lambda: True
+        with pytest.raises(dlm.UnavailableError):
+            await post("Acquire")
+        await post("Extend")
+        await post("Release")
+        http.close_idle()
+
+    run(main())
+    assert len({request.port for request in server.seen}) == 1
+
+
 def encoded(coding, content):
     head = b"HTTP/1.0 200 OK\r\nContent-Encoding: %s\r\nContent-Length: %d\r\n\r\n"
     return head % (coding, len(content)) + content
