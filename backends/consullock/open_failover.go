@@ -30,7 +30,7 @@ const (
 const idleConnTimeout = time.Second
 
 // failover sends requests to one of several agents, until that fails. A request that
-// was not sent goes to the next agent at once. Any other is never repeated.
+// was not sent goes to the next agent at once. Any other never does.
 type failover struct {
 	transport *http.Transport
 	reserve   *reserve
@@ -74,11 +74,7 @@ func (t *failover) send(req *http.Request, agent int64) (*http.Response, error) 
 		return t.transport.RoundTrip(req)
 	}
 	defer time.AfterFunc(silence, func() { t.next(agent) }).Stop()
-	if t.reserve.enter(ctx) {
-		defer t.reserve.leave()
-		return t.reserve.transport.RoundTrip(req)
-	}
-	return t.transport.RoundTrip(req)
+	return t.reserve.roundTrip(req, t.transport)
 }
 
 // addressed returns a copy of a request for one agent, with the current token.

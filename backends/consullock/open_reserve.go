@@ -25,24 +25,52 @@ type reserve struct {
 	idle     *time.Timer // closes the connection if it has neither
 }
 
-// urgentKey marks the context of a request that may always use the reserve.
+// urgentKey marks the context of a request that may use the reserve of a holder.
 type urgentKey struct{}
+
+// renewalKey marks the context of an urgent request that is safe to repeat.
+type renewalKey struct{}
 
 func newReserve(like *http.Transport) *reserve {
 	r := &reserve{transport: like.Clone()}
-	r.transport.MaxIdleConnsPerHost, r.transport.IdleConnTimeout = 1, 0
+	r.transport.MaxConnsPerHost, r.transport.IdleConnTimeout = 1, 0
 	r.idle = time.AfterFunc(idleConnTimeout, r.closeUnused)
 	return r
 }
 
-// enter reports whether a request may use the reserve. It must then call leave.
+// roundTrip sends a request on the reserve if that is free, and otherwise on others. A renewal
+// that fails there waits for the reserve, because the agent may have refused a new connection.
+func (r *reserve) roundTrip(req *http.Request, others http.RoundTripper) (*http.Response, error) {
+	ctx := req.Context()
+	if r.enter(ctx) {
+		defer r.leave()
+		return r.transport.RoundTrip(req)
+	}
+	resp, err := others.RoundTrip(req)
+	if err == nil && resp.StatusCode != http.StatusTooManyRequests || ctx.Value(renewalKey{}) == nil || ctx.Err() != nil {
+		return resp, err
+	}
+	if err == nil {
+		resp.Body.Close()
+	}
+	again := req.Clone(ctx)
+	if req.GetBody != nil {
+		if again.Body, err = req.GetBody(); err != nil {
+			return nil, err
+		}
+	}
+	r.mu.Lock()
+	r.requests++
+	r.mu.Unlock()
+	defer r.leave()
+	return r.transport.RoundTrip(again)
+}
+
+// enter reports whether a request may use the reserve now. It must then call leave.
 func (r *reserve) enter(ctx context.Context) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	admitted := r.requests == 0
-	if r.users > 0 {
-		admitted = ctx.Value(urgentKey{}) != nil
-	}
+	admitted := r.requests == 0 && (r.users == 0 || ctx.Value(urgentKey{}) != nil)
 	if admitted {
 		r.requests++
 	}

@@ -48,6 +48,7 @@ func (b *Backend) call(ctx context.Context, slots chan struct{}, send func(conte
 	defer leave()
 	if slots == b.renewalSlots {
 		defer time.AfterFunc(renewalSlotTime, leave).Stop()
+		ctx = context.WithValue(ctx, renewalKey{}, true)
 	}
 	if slots != b.slots {
 		ctx = context.WithValue(ctx, urgentKey{}, true)

@@ -71,9 +71,13 @@ func (s *connSource) getForRenewal(ctx context.Context) (c conn, err error) {
 
 // getSharedFirst does not fall back once the application has closed its pool.
 func (s *connSource) getSharedFirst(ctx context.Context, wait time.Duration) (_ conn, sharedErr, dedicatedErr error) {
+	get := s.getShared
+	if s.dedicated.usage().idle > 0 {
+		get = s.borrow // with a connection in reserve, it need not take one from another request
+	}
 	closed := make(chan error, 1)
 	shared := func(ctx context.Context) (conn, error) {
-		c, err := s.getShared(ctx)
+		c, err := get(ctx)
 		if errors.Is(err, driver.ErrClosed) {
 			closed <- err
 		}

@@ -63,11 +63,11 @@ func (p *sqlPool) copyConfig() (*pgxpool.Config, error) {
 	return config, nil
 }
 
-// verifyCopy refuses a connection that needs the driver's hooks, which may set a role or
-// make commits durable.
+// verifyCopy refuses a connection that needs the driver's hooks, which may set a role, make
+// commits durable or find the primary.
 func (p *sqlPool) verifyCopy(ctx context.Context, c *pgx.Conn) error {
 	query := pgsql.On(c)
-	weak, err := query.Int(ctx, "SELECT (current_setting('synchronous_commit') IN ('off', 'local'))::int")
+	weak, err := query.Int(ctx, "SELECT (current_setting('synchronous_commit') IN ('off', 'local') OR pg_is_in_recovery())::int")
 	if err != nil {
 		return err
 	}

@@ -1,7 +1,6 @@
 package faulttable
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -20,8 +19,8 @@ import (
 // modeRowsPerCore is how many rows run at once for each core. They mostly wait.
 const modeRowsPerCore = 8
 
-// modeRowWeights has the stores whose rows need the CPU time of several others.
-var modeRowWeights = map[string]int64{"kubernetes": 6}
+// modeRowWeights has the stores and states whose rows need the CPU time of several others.
+var modeRowWeights = map[string]int64{"kubernetes": 6, "zookeeper": 2, "failover": 3}
 
 func runModeRows(t *testing.T) {
 	room := semaphore.NewWeighted(int64(modeRowsPerCore * runtime.GOMAXPROCS(0)))
@@ -29,7 +28,7 @@ func runModeRows(t *testing.T) {
 	defer running.Wait()
 	for _, state := range modeStates() {
 		for _, store := range slices.Sorted(maps.Keys(slowStores)) {
-			weight := cmp.Or(modeRowWeights[store], 1)
+			weight := max(modeRowWeights[store], modeRowWeights[state.name], 1)
 			if err := room.Acquire(t.Context(), weight); err != nil {
 				t.Fatal(err)
 			}

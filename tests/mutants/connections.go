@@ -5,8 +5,8 @@ var connectionMutants = []mutant{
 	{
 		name: "connections/consul-reserve-needs-a-new-connection",
 		file: "backends/consullock/open_reserve.go",
-		old:  "admitted := r.requests == 0",
-		new:  "admitted := false",
+		old:  "(r.users == 0 || ctx",
+		new:  "(r.users > 0 && ctx",
 		pkg:  "./tests/faulttable",
 		test: "^TestFaultTable$/^connections$/^consul$/agent-limit",
 	},
