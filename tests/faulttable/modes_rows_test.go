@@ -1,7 +1,6 @@
 package faulttable
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -13,13 +12,15 @@ import (
 	"time"
 
 	"golang.org/x/sync/semaphore"
+
+	"github.com/go-dlm/dlm"
 )
 
 // modeRowsPerCore is how many rows run at once for each core. They mostly wait.
 const modeRowsPerCore = 8
 
-// modeRowWeights has the stores whose rows need the CPU time of several others.
-var modeRowWeights = map[string]int64{"kubernetes": 6}
+// modeRowWeights has the stores and states whose rows need the CPU time of several others.
+var modeRowWeights = map[string]int64{"kubernetes": 6, "zookeeper": 2, "failover": 3}
 
 func runModeRows(t *testing.T) {
 	room := semaphore.NewWeighted(int64(modeRowsPerCore * runtime.GOMAXPROCS(0)))
@@ -27,7 +28,7 @@ func runModeRows(t *testing.T) {
 	defer running.Wait()
 	for _, state := range modeStates() {
 		for _, store := range slices.Sorted(maps.Keys(slowStores)) {
-			weight := cmp.Or(modeRowWeights[store], 1)
+			weight := max(modeRowWeights[store], modeRowWeights[state.name], 1)
 			if err := room.Acquire(t.Context(), weight); err != nil {
 				t.Fatal(err)
 			}
@@ -160,7 +161,7 @@ func (c *modeCell) connect(count int, rival bool) []*party {
 		for range count {
 			c.parties++
 			p := &party{name: fmt.Sprint(pick(rival, "rival", "holder"), c.parties), rival: rival, ledger: c.ledger}
-			p.manager = openManager(c.t, c.open, nil)
+			p.manager = openManager(c.t, c.open, &dlm.LockConfig{Observer: p})
 			p.ctx, p.leave = context.WithCancel(c.t.Context())
 			c.t.Cleanup(p.calls.Wait)
 			l, err := p.manager.TryLock(p.ctx, path.Join("first", c.mode.name, p.name), slowTTL)
@@ -192,7 +193,7 @@ func (c *modeCell) await(what string, parties []*party, met func(*party) bool) b
 	giveUp := time.Now().Add(slowPatience)
 	for slices.ContainsFunc(parties, func(p *party) bool { return !met(p) }) {
 		if time.Now().After(giveUp) {
-			c.t.Errorf("never happened: %s", what)
+			c.t.Errorf("never happened: %s: %v", what, parties)
 			return false
 		}
 		time.Sleep(100 * time.Millisecond)

@@ -1,0 +1,77 @@
+package main
+
+// connectionMutants are bugs that make a renewal wait for a connection, or for needless round trips.
+var connectionMutants = []mutant{
+	{
+		name: "connections/consul-reserve-needs-a-new-connection",
+		file: "backends/consullock/open_reserve.go",
+		old:  "(r.users == 0 || ctx",
+		new:  "(r.users > 0 && ctx",
+		pkg:  "./tests/faulttable",
+		test: "^TestFaultTable$/^connections$/^consul$/agent-limit",
+	},
+	{
+		name: "connections/consul-429-counts-as-a-connection",
+		file: "backends/consullock/open_reserve.go",
+		old:  "status.Code != http.StatusTooManyRequests",
+		new:  "status.Code != 0",
+		pkg:  "./tests/faulttable",
+		test: "^TestFaultTable$/^connections$/^consul$/own-client",
+	},
+	{
+		name: "connections/consul-slow-reads-take-turns",
+		file: "backends/consullock/request_overlap.go",
+		old:  "AfterFunc(overlapDelay,",
+		new:  "AfterFunc(time.Hour,",
+		pkg:  "./backends/consullock",
+		test: "^TestOverlapIfSlow$",
+	},
+	{
+		name: "connections/postgres-connects-at-the-first-renewal",
+		file: "backends/pglock/acquire.go",
+		old:  "\tb.conns.openAhead()\n",
+		new:  "",
+		pkg:  "./tests/faulttable",
+		test: "^TestFaultTable$/^connections$/^postgres/pool-and-server",
+	},
+	{
+		name: "connections/postgres-pings-before-a-renewal",
+		file: "backends/pglock/extend.go",
+		old:  "!b.renewalUnanswered.Swap(true)",
+		new:  "false",
+		pkg:  "./tests/faulttable",
+		test: "^TestFaultTable$/^modes$/^postgres$/delayed/election",
+	},
+	{
+		name: "connections/redis-renewal-waits-for-the-pools",
+		file: "internal/redisclient/patience.go",
+		old:  "p.spare = true",
+		new:  "p.spare = false",
+		pkg:  "./tests/faulttable",
+		test: "^TestFaultTable$/^connections$/^redis$/pools",
+	},
+	{
+		name: "connections/http1-renewal-needs-a-new-connection",
+		file: "backends/remotelock/session_http1.go",
+		old:  "renews && p.stepsInFlight.Load() > 0",
+		new:  "renews",
+		pkg:  "./tests/faulttable",
+		test: "^TestFaultTable$/^connections$/^daemon$/http1",
+	},
+	{
+		name: "connections/python-waiter-takes-the-last",
+		file: pythonSource + "_http.py",
+		old:  "elif reserved:",
+		new:  "elif False:",
+		pkg:  pythonTests + "test_http.py",
+		test: "test_holder_keeps_its_last_connection",
+	},
+	{
+		name: "connections/typescript-waiter-takes-the-last",
+		file: typeScriptSource + "transport.ts",
+		old:  "this.held.size > 0",
+		new:  "this.held.size < 0",
+		pkg:  typeScriptTests + "transport.test.ts",
+		test: "a holder keeps its last connection",
+	},
+}
