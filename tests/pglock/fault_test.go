@@ -574,6 +574,7 @@ func TestSweep(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	defer b.Close()
 	tokens := map[string]int64{}
 	for i := range 30 {
 		key := fmt.Sprint("dead", i)
