@@ -1,7 +1,7 @@
 package consullock
 
 import (
-	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -12,18 +12,24 @@ const overlapDelay = 200 * time.Millisecond
 // starts the remaining ones at once, so that a slow agent costs one round trip. Those need new
 // connections, which the agent may refuse, so each that fails is repeated in its turn.
 func overlapIfSlow(requests []func() error) error {
-	early := make([]sync.Once, len(requests))
-	succeeded := make([]bool, len(requests))
+	claimed := make([]atomic.Bool, len(requests))
+	early := make([]chan error, len(requests))
+	for i := range early {
+		early[i] = make(chan error, 1)
+	}
 	timer := time.AfterFunc(overlapDelay, func() {
 		for i, request := range requests {
-			go early[i].Do(func() { succeeded[i] = request() == nil })
+			if !claimed[i].Swap(true) {
+				go func() { early[i] <- request() }()
+			}
 		}
 	})
 	defer timer.Stop()
 	var err error
 	for i, request := range requests {
-		early[i].Do(func() {}) // waits for an early start, or prevents it
-		if err == nil && !succeeded[i] {
+		startedEarly := claimed[i].Swap(true)
+		succeeded := startedEarly && <-early[i] == nil
+		if err == nil && !succeeded {
 			err = request()
 		}
 	}

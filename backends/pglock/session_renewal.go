@@ -72,7 +72,7 @@ func (s *connSource) getForRenewal(ctx context.Context) (c conn, err error) {
 // getSharedFirst does not fall back once the application has closed its pool.
 func (s *connSource) getSharedFirst(ctx context.Context, wait time.Duration) (_ conn, sharedErr, dedicatedErr error) {
 	get := s.getShared
-	if s.dedicated.usage().idle > 0 {
+	if s.dedicated.usage().open > 0 {
 		get = s.borrow // with a connection in reserve, it need not take one from another request
 	}
 	closed := make(chan error, 1)

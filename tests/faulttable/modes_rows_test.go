@@ -20,7 +20,7 @@ import (
 const modeRowsPerCore = 8
 
 // modeRowWeights has the stores and states whose rows need the CPU time of several others.
-var modeRowWeights = map[string]int64{"kubernetes": 6, "zookeeper": 2, "failover": 3}
+var modeRowWeights = map[string]int64{"kubernetes": 6, "zookeeper": 2, "failover": 3, floodOfReads.name: 3, floodOfAcquisitions.name: 2}
 
 func runModeRows(t *testing.T) {
 	room := semaphore.NewWeighted(int64(modeRowsPerCore * runtime.GOMAXPROCS(0)))
@@ -61,6 +61,7 @@ func runModeRow(t *testing.T, f *modeFault) {
 		t.Logf("does not apply: %s", f.notApplicable)
 		return
 	}
+	explainStarvation(t)
 	r := &modeRow{modeFault: f}
 	for _, b := range r.barriers() {
 		b.open = make(chan struct{})
@@ -85,6 +86,26 @@ func runModeRow(t *testing.T, f *modeFault) {
 	r.outlived.change(pick(f.refuses, f.end, nil))
 	r.finished.change(f.end)
 	running.Wait()
+}
+
+// explainStarvation makes a row that fails report how late this process's timers were.
+func explainStarvation(t *testing.T) {
+	const tick = 100 * time.Millisecond
+	result := make(chan time.Duration)
+	go func() {
+		var worst time.Duration
+		for t.Context().Err() == nil {
+			start := time.Now()
+			time.Sleep(tick)
+			worst = max(worst, time.Since(start)-tick)
+		}
+		result <- worst
+	}()
+	t.Cleanup(func() {
+		if worst := <-result; t.Failed() {
+			t.Logf("timers were up to %v late; seconds mean that the machine is too busy for this table", worst)
+		}
+	})
 }
 
 // modeCell is one mode in one row.

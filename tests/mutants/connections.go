@@ -39,8 +39,8 @@ var connectionMutants = []mutant{
 		file: "backends/pglock/extend.go",
 		old:  "!b.renewalUnanswered.Swap(true)",
 		new:  "false",
-		pkg:  "./tests/faulttable",
-		test: "^TestFaultTable$/^modes$/^postgres$/delayed/election",
+		pkg:  "./tests/pglock",
+		test: "^TestRenewalTakesOneRoundTrip$",
 	},
 	{
 		name: "connections/redis-renewal-waits-for-the-pools",

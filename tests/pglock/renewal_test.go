@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/go-dlm/dlm"
 	"github.com/go-dlm/dlm/backends/pglock"
 	"github.com/go-dlm/dlm/driver"
+	"github.com/go-dlm/dlm/tests/servers"
 )
 
 func renew(ctx context.Context, b driver.Backend, lease driver.Lease) error {
@@ -74,6 +76,29 @@ func TestRenewalWithoutRenewalDB(t *testing.T) {
 	if _, err := pglock.NewDB(db, &pglock.Options{RenewalDB: db}); !errors.Is(err, driver.ErrInvalid) {
 		t.Errorf("the same handle twice: got %v, want ErrInvalid", err)
 	}
+}
+
+// The renewal must reach the server although no response gets back, so nothing may precede it.
+func TestRenewalTakesOneRoundTrip(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, nil)
+	proxy := servers.StartProxy(t, r.s.Addr())
+	b := r.tables(newPool(t, strings.Replace(r.s.URL("postgres"), r.s.Addr(), proxy.Addr(), 1), nil), nil)
+	lease := r.Granted(b, alone("k", "a"))
+	r.Must(renew(r.Ctx(), b, lease))
+	time.Sleep(2 * time.Second) // pgx pings a connection that has been idle for a second
+	witness := r.plain()
+	proxy.Hold(servers.Down)
+	defer proxy.Resume()
+	lease.TTL = 2 * time.Hour
+	renewed := make(chan error, 1)
+	go func() { renewed <- renew(t.Context(), b, lease) }()
+	r.Until("the server has the renewal", func() bool {
+		info, err := witness.GetLock(r.Ctx(), lease.Key)
+		return err == nil && len(info.Holders) == 1 && info.Holders[0].Remaining > time.Hour
+	})
+	proxy.Resume()
+	r.Must(<-renewed)
 }
 
 // If the server refuses another connection, renewals use the application's pool.
