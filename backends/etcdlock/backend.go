@@ -111,7 +111,7 @@ func newBackend(client *clientv3.Client, opts Options) *Backend {
 	b.leases = stub{conn: b.transport}
 	b.failover = &failoverDetector{tasks: b.tasks, poll: b.pollTerm}
 	b.polls, b.inspections = b.newReader(), b.newReader()
-	b.multiLocks.Width, b.leaseQueries.Width = maxMultiLocks, 2*maxLeaseQueries
+	b.multiLocks.Width, b.leaseQueries.Width = maxMultiLocks, maxLeaseQueries
 	b.puts, b.moves, b.deletes = newSender(b.commit), newSender(b.commit), newSender(b.commit)
 	b.sessions = b.newSessionPool()
 	return b

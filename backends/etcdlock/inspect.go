@@ -21,7 +21,7 @@ const (
 	defaultListLimit = 1000
 	// maxPage bounds the locks that one request asks for.
 	maxPage = 1000
-	// maxLeaseQueries bounds the concurrent TimeToLive requests of one call.
+	// maxLeaseQueries bounds the concurrent TimeToLive requests of a backend.
 	maxLeaseQueries = 16
 )
 

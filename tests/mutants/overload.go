@@ -175,7 +175,7 @@ var overloadMutants = []mutant{
 	{
 		name: "pace/redis-renewal-waits-for-a-survey",
 		file: "backends/redislock/internal/server/topology.go",
-		old:  "time.Until(deadline) / 8",
+		old:  "time.Until(deadline) / 16",
 		new:  "time.Until(deadline)",
 		pkg:  "./backends/redislock/internal/server", test: "^TestRenewalLeavesASlowSurvey$",
 	},

@@ -16,9 +16,9 @@ import (
 // options the login takes three round trips. A renewal on a slow server has no time for
 // that. It therefore waits for the next connection that another pipeline returns.
 
-// headStart is how long other pipelines leave an idle connection to a renewal. go-redis does
-// not report when the renewal has taken it. That needs no response from the server.
-const headStart = 20 * time.Millisecond
+// takenPoll is how often a reservation checks whether the renewal has taken its connection,
+// which go-redis does not report.
+const takenPoll = 5 * time.Millisecond
 
 // poolPriority gives renewals the first choice of one node's pipeline connections.
 type poolPriority struct {
@@ -65,7 +65,7 @@ func (p *poolPriority) endUse() {
 }
 
 // reserve holds other pipelines back, and waits for an idle connection for at most limit.
-// The reservation ends headStart later, or when the caller calls end.
+// The reservation ends when that has been taken, or when the caller calls end.
 func (p *poolPriority) reserve(limit time.Duration) (end func()) {
 	p.mu.Lock()
 	for p.reserved != nil {
@@ -78,14 +78,37 @@ func (p *poolPriority) reserve(limit time.Duration) (end func()) {
 	p.mu.Unlock()
 
 	p.awaitIdle(limit)
-	end = sync.OnceFunc(func() {
+	// Taking the connection needs no response, so only a slow hook meets this timeout.
+	ctx, cancel := context.WithTimeout(context.Background(), stallDelay)
+	_, before := p.stats()
+	go func() {
+		p.awaitTaken(ctx, before)
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		close(p.reserved)
 		p.reserved = nil
-	})
-	time.AfterFunc(headStart, end)
-	return end
+	}()
+	return cancel
+}
+
+// awaitTaken waits until the pool has had more hits than before, or has no idle connection.
+func (p *poolPriority) awaitTaken(ctx context.Context, before uint32) {
+	for task.Sleep(ctx, takenPoll) == nil {
+		if idle, hits := p.stats(); idle == 0 || hits != before {
+			return
+		}
+	}
+}
+
+// stats returns the number of idle connections in the pipeline pool, and how often one was taken.
+func (p *poolPriority) stats() (idle, hits uint32) {
+	if p.client == nil {
+		return 0, 0
+	}
+	if stats := p.client.PoolStats().PipelineStats; stats != nil {
+		return stats.IdleConns, stats.Hits
+	}
+	return 0, 0
 }
 
 // awaitIdle also opens a connection while it waits, because those in use may be dead.
@@ -97,11 +120,13 @@ func (p *poolPriority) awaitIdle(limit time.Duration) {
 	defer stop()
 	go func() {
 		defer stop()
-		pingOnce(p.client, true)
+		// A ping that gave up during the dial would leave an idle connection without a login.
+		pingOnce(p.client.WithTimeout(4*newPingTimeout), true)
 	}()
 	for p.allInUse() && ctx.Err() == nil {
 		select {
 		case <-p.returned:
+		case <-time.After(10 * takenPoll): // the application and pingIdle return theirs without a signal
 		case <-ctx.Done():
 		}
 	}

@@ -227,7 +227,7 @@ func TestFirstRenewalTakesOneRoundTrip(t *testing.T) {
 func TestRenewalLeavesASlowSurvey(t *testing.T) {
 	withSlowServer(t, func(t *testing.T, s *slowServer, c *Conn) {
 		s.delay.Store(int64(time.Hour))
-		ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), 16*time.Second)
 		defer cancel()
 		start := time.Now()
 		together := c.RenewsTogether(ctx)

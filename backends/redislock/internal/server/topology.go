@@ -59,7 +59,7 @@ func (c *Conn) IsSingle(ctx context.Context) bool {
 }
 
 // RenewsTogether is [Conn.IsSingle] for renewals, which look again for every lock that
-// they miss. They wait only for the first survey, and for an eighth of their time. It then
+// they miss. They wait only for the first survey, and for a sixteenth of their time. It then
 // goes on without them, and a server that slow does not get a script for each lock.
 func (c *Conn) RenewsTogether(ctx context.Context) bool {
 	if c.mayBeSharded() {
@@ -77,7 +77,7 @@ func (c *Conn) RenewsTogether(ctx context.Context) bool {
 	}()
 	var overdue <-chan time.Time
 	if deadline, ok := ctx.Deadline(); ok {
-		overdue = time.After(time.Until(deadline) / 8)
+		overdue = time.After(time.Until(deadline) / 16)
 	}
 	select {
 	case result := <-together:
