@@ -66,14 +66,22 @@ func TestSlowResponsesMakeASessionPatient(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			b := openSlow(t, delay)
+			time.Sleep(delay)
+			synctest.Wait()
+			b.mu.Lock()
+			s := b.sessions[0]
+			b.mu.Unlock()
 			for _, want := range []time.Duration{want, minSilence} {
-				time.Sleep(silenceMemory * 3 / 4)
 				b.mu.Lock()
-				got := b.sessions[0].patience(minSilence)
+				got := s.patience(minSilence)
 				b.mu.Unlock()
 				if got != want {
 					t.Errorf("after a response of %v: %v, want %v", delay, got, want)
 				}
+				// The estimate falls with the first fast response after 15s. A new handshake would be slow.
+				_ = b.Close()
+				time.Sleep(15 * time.Second)
+				b.latency.Observe(time.Millisecond)
 			}
 		})
 	}
