@@ -21,8 +21,10 @@ import (
 // have their own limit, and so have the writes of releases and renewals, so that they
 // never queue behind other requests.
 const (
-	maxCalls    = 24
-	maxUrgent   = 8
+	maxCalls = 24
+	// A slow agent gets maxWritesInFlight batches each second. maxUrgent has room for four
+	// seconds of them, because a batch that waits for a slot tends to time out in flight.
+	maxUrgent   = 4 * maxWritesInFlight
 	maxRenewals = 16
 	// renewalSlotTime is how long a renewal counts towards its limit. It may wait for much
 	// longer, and must not keep its own repetition from being sent.
