@@ -159,15 +159,10 @@ func (c *modeCell) run(t *testing.T) {
 		c.failures.report(t, "failed calls", time.Now(), false)
 		return
 	}
-	if !c.idleRivals {
-		c.start(rivals)
-	}
+	c.start(rivals)
 	<-due
 	c.awaitRow()
 
-	if c.idleRivals {
-		c.start(rivals)
-	}
 	time.Sleep(time.Until(c.began.Add(slowTTL + time.Second)))
 	c.awaitRow()
 

@@ -24,8 +24,6 @@ type modeFault struct {
 	outage time.Duration
 	// refuses means that a waiter may give up. The hand-over then follows the state.
 	refuses bool
-	// idleRivals means that the rivals send nothing between their first use of the store and the state.
-	idleRivals bool
 	// notApplicable is the reason for a row that has nothing else.
 	notApplicable string
 }
@@ -62,6 +60,7 @@ func (s *slowState) startForModes(t *testing.T, store string) *modeFault {
 }
 
 // stepClock steps the servers' clocks once before the locks are granted, and once while they are held.
+// The rivals wait meanwhile. One that is idle between two opposite steps cannot see them.
 func stepClock(before, during time.Duration) func(*testing.T, string) *modeFault {
 	return func(t *testing.T, store string) *modeFault {
 		d := deploymentOf(t, store)
@@ -73,7 +72,6 @@ func stepClock(before, during time.Duration) func(*testing.T, string) *modeFault
 			open:        d.single(wall),
 			beforeLocks: func() { wall.Step(before) },
 			begin:       func() { wall.Step(during) },
-			idleRivals:  before != 0,
 		}
 	}
 }

@@ -262,6 +262,7 @@ func TestPoolExhausted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	t.Cleanup(func() { b.Close() })
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	_, err = b.Acquire(ctx, driver.Request{Key: "other", Owner: "a", TTL: time.Second, Limit: 1})
@@ -339,6 +340,7 @@ func TestServerTimeouts(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+		t.Cleanup(func() { blocked.Close() })
 		if err := blocked.Release(t.Context(), lease); !errors.Is(err, driver.ErrNotApplied) {
 			t.Errorf("%s: %v", name, err)
 		}

@@ -41,6 +41,7 @@ func (r *fixture) sqlBackend(db, renewals *sql.DB) *pglock.DB {
 	r.Helper()
 	b, err := pglock.NewDB(db, &pglock.Options{PollInterval: 20 * time.Millisecond, RenewalDB: renewals})
 	r.Must(err)
+	r.Cleanup(func() { b.Close() })
 	return b
 }
 
@@ -119,6 +120,7 @@ func TestWrongSetup(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+			t.Cleanup(func() { b.Close() })
 			_, err = b.Acquire(t.Context(), driver.Request{Key: "k", Owner: "a", TTL: time.Second, Limit: 1})
 			if c.problem == "" {
 				if !errors.Is(err, driver.ErrNotApplied) {
@@ -197,6 +199,7 @@ func TestCreateSchema(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+		t.Cleanup(func() { b.Close() })
 		lease, err := b.Acquire(t.Context(), driver.Request{Key: "k", Owner: "a", TTL: time.Minute, Limit: 1})
 		if err != nil {
 			t.Fatalf("%+v: %v", opts, err)
@@ -229,6 +232,7 @@ func handOn(t *testing.T, pool *pgxpool.Pool, opts *pglock.Options) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	t.Cleanup(func() { table.Close() })
 	advisory, err := pglock.NewAdvisory(pool, &pglock.AdvisoryOptions{Schema: opts.Schema, Prefix: opts.Prefix})
 	if err != nil {
 		t.Fatal(err)

@@ -106,6 +106,7 @@ func TestDeadlockCrowds(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	t.Cleanup(func() { b.Close() })
 	for _, tt := range []struct {
 		chain int
 		found bool
