@@ -40,6 +40,12 @@ func parseGoTest(module string, args []string) (goTest, error) {
 	for _, name := range []string{"v", "benchmem"} {
 		flags.Bool(name, false, "")
 	}
+	flags.BoolFunc("race", "", func(value string) error {
+		if value != "false" {
+			return errors.New("it can only be turned off here")
+		}
+		return nil
+	})
 	if err := flags.Parse(args); err != nil {
 		return goTest{}, fmt.Errorf("%w; use scripts/go-test.sh for -race, or add the flag to parseGoTest", err)
 	}
