@@ -35,15 +35,16 @@ func (b *Backend) Extend(ctx context.Context, batch []driver.Renewal) {
 }
 
 // extendAlone renews one grant. A migrating slot runs a script only if all its keys exist
-// on one node, so in a cluster the set of holders is declared only if the lock has one.
+// on one node, and an exclusive lock has no set of holders. So it is tried without that key next.
 func (b *Backend) extendAlone(ctx context.Context, one []driver.Renewal) {
 	if one[0].Err = b.opts.checkTTL(one[0].Lease.TTL); one[0].Err != nil {
 		return
 	}
-	call := b.renewalCall(one, b.conn.Cluster == nil)
-	call.FailIfMigrating = b.conn.Cluster == nil
-	if b.renew(ctx, call, one); call.FailIfMigrating && server.HasCode(one[0].Err, "TRYAGAIN") {
-		b.renew(ctx, b.renewalCall(one, false), one) // a cluster behind a single-server client
+	call := b.renewalCall(one, true)
+	call.FailIfMigrating = true
+	b.renew(ctx, call, one)
+	if server.HasCode(one[0].Err, "TRYAGAIN") {
+		b.renew(ctx, b.renewalCall(one, false), one)
 	}
 	if server.HasCode(one[0].Err, "TRYAGAIN") {
 		b.renew(ctx, b.renewalCall(one, true), one)
