@@ -43,11 +43,11 @@ func modeStates() (list []modeState) {
 	)
 }
 
-// A flooded store must have the capacity for the renewals alone. Kubernetes sends a whole
-// Lease in each direction for each key, and SQLite has no network to limit.
+// A flooded store must have the capacity for the renewals alone. Kubernetes and MySQL send
+// a whole record for each key, which is over 1 Mbit/s. SQLite has no network to limit.
 const modeFloodScale = 10
 
-var modeFloodScales = map[string]int{"kubernetes": 50, "sqlite": 1}
+var modeFloodScales = map[string]int{"kubernetes": 50, "mysql": 50, "mariadb": 50, "sqlite": 1}
 
 func (s *slowState) startForModes(t *testing.T, store string) *modeFault {
 	r := slowStores[store](t)(t)
