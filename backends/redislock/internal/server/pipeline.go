@@ -49,10 +49,17 @@ type nodeScript struct {
 	script *Script
 }
 
-// initialSources sends the source with the first renewal, which on a slow server has no time
-// to find out that its script is unknown.
+// timeToLoadScript is how much time a renewal must have to risk a round trip on finding out that
+// its script is unknown. It allows for a slow server.
+const timeToLoadScript = 15 * time.Second
+
+// initialSources sends the source with the first renewal that lacks that time. The others
+// leave it out, because it is a hundred times their size.
 func (c *Conn) initialSources(r *request) sourceRule {
 	if !r.Renewal {
+		return noSource
+	}
+	if deadline, ok := r.ctx.Deadline(); ok && time.Until(deadline) > timeToLoadScript {
 		return noSource
 	}
 	if _, loaded := c.loaded.LoadOrStore(nodeScript{addrOf(r.node), r.Script}, true); loaded {

@@ -217,7 +217,7 @@ func TestFirstRenewalTakesOneRoundTrip(t *testing.T) {
 		s.delay.Store(int64(time.Second))
 		s.noScripts.Store(true)
 		start := time.Now()
-		err := send(t, c, time.Minute, Call{Renewal: true})
+		err := send(t, c, 10*time.Second, Call{Renewal: true})
 		if took := time.Since(start); err != nil || took != time.Second {
 			t.Errorf("%v after %v, want a success after 1s", err, took)
 		}
