@@ -2,8 +2,6 @@ package cas
 
 import (
 	"context"
-	"maps"
-	"slices"
 	"sync"
 	"time"
 	"unicode/utf8"
@@ -59,28 +57,10 @@ func (b *Backend) acquire(
 		return r
 	}
 	r := b.do(ctx, req.Key, c)[0]
-	return r.lease, r.err
-}
-
-// Extend implements [driver.Backend]. It writes once for each key.
-func (b *Backend) Extend(ctx context.Context, batch []driver.Renewal) {
-	byKey := make(map[string][]*driver.Renewal)
-	for i := range batch {
-		byKey[batch[i].Lease.Key] = append(byKey[batch[i].Lease.Key], &batch[i])
+	if r.err == nil {
+		b.swapDeadline(req.Key, earliestEnd(c.made, req.TTL))
 	}
-	ctx = withSiblings(ctx, len(byKey))
-	forEach(slices.Collect(maps.Keys(byKey)), b.opts.Concurrency, slowRequest, func(key string) {
-		var calls []*call
-		for _, renewal := range byKey[key] {
-			lease := renewal.Lease
-			calls = append(calls, &call{owner: lease.Owner, token: lease.Token, ttl: lease.TTL, renewal: true, granted: true, apply: func(s *step) result {
-				return result{err: s.rules.Extend(lease)}
-			}})
-		}
-		for i, r := range b.do(ctx, key, calls...) {
-			byKey[key][i].Lease.Age, byKey[key][i].Err = 0, r.err
-		}
-	})
+	return r.lease, r.err
 }
 
 // Release implements [driver.Backend].

@@ -33,6 +33,7 @@ type key struct {
 	lastGrant     time.Duration     // when notify first saw that token
 	stopFollowing context.CancelFunc
 	polling       <-chan struct{} // closed when the last poll has ended or is overdue; may be nil
+	deadline      time.Duration   // see swapDeadline
 	// current is a time at which the record had no later version than view.
 	current        time.Duration
 	superseded     string             // a version that is known not to be the latest

@@ -203,6 +203,26 @@ func TestSlowStoreRenewsManyLocks(t *testing.T) {
 	})
 }
 
+func TestSlowKeyDoesNotHoldBackTheOthersResults(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := &conn{server: newServer()}
+		b, began := open(t, c, cas.Options{}), time.Now()
+		batch := []driver.Renewal{{Lease: acquire(t, b, "fast", "a", slowTTL)}, {Lease: acquire(t, b, "slow", "a", time.Hour)}}
+		c.onPut = func(w cas.Write, send func() (cas.Record, error)) (cas.Record, error) {
+			if w.Key == "slow" {
+				time.Sleep(time.Minute)
+			}
+			return send()
+		}
+		b.Extend(t.Context(), batch)
+		if took := time.Since(began); took != 29399*time.Millisecond || batch[0].Err != nil || batch[1].Err == nil {
+			t.Errorf("after %v: %v and %v", took, batch[0].Err, batch[1].Err)
+		}
+		time.Sleep(time.Minute)
+	})
+}
+
 // The store serves one request in 60ms, so the flood's requests would queue for a minute.
 func TestFloodDoesNotStarveRenewals(t *testing.T) {
 	t.Parallel()

@@ -142,4 +142,11 @@ var contentionMutants = []mutant{
 		new:  "err == nil && found.Version == \"never\" {",
 		pkg:  "./driver/cas", test: "^TestRaceToCreateAKeyNeedsRoomForOne$",
 	},
+	{
+		name: "cas/contention/slow-key-holds-back-its-batch",
+		file: "driver/cas/extend.go",
+		old:  "alarm{ring: cancel}",
+		new:  "alarm{ring: func() {}}",
+		pkg:  "./driver/cas", test: "^TestSlowKeyDoesNotHoldBackTheOthersResults$",
+	},
 }
