@@ -20,7 +20,10 @@ import (
 const modeRowsPerCore = 8
 
 // modeRowWeights has the stores and states whose rows need the CPU time of several others.
-var modeRowWeights = map[string]int64{"kubernetes": 6, "zookeeper": 2, "failover": 3, floodOfReads.name: 3, floodOfAcquisitions.name: 2}
+var modeRowWeights = map[string]int64{
+	"kubernetes": 8, "zookeeper": 2, "failover": 3, floodOfReads.name: 3, floodOfAcquisitions.name: 2,
+	"clock-forward": 2, "clock-back": 2, "clock-corrected": 2,
+}
 
 func runModeRows(t *testing.T) {
 	room := semaphore.NewWeighted(int64(modeRowsPerCore * runtime.GOMAXPROCS(0)))
@@ -176,9 +179,9 @@ func (c *modeCell) connect(count int, rival bool) []*party {
 	return whileStarting(func() (parties []*party) {
 		for range count {
 			c.parties++
-			p := &party{name: fmt.Sprint(pick(rival, "rival", "holder"), c.parties), rival: rival, ledger: c.ledger}
+			ctx, leave := context.WithCancel(c.t.Context())
+			p := &party{name: fmt.Sprint(pick(rival, "rival", "holder"), c.parties), rival: rival, ledger: c.ledger, ctx: ctx, leave: leave}
 			p.manager = openManager(c.t, c.open, &dlm.LockConfig{Observer: p})
-			p.ctx, p.leave = context.WithCancel(c.t.Context())
 			c.t.Cleanup(p.calls.Wait)
 			l, err := p.manager.TryLock(p.ctx, path.Join("first", c.mode.name, p.name), slowTTL)
 			if err == nil {

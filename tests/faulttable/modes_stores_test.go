@@ -107,7 +107,10 @@ func replicatedKubernetes(t *testing.T) (opener, func()) {
 func mysqlDeployment(start func(servers.TB, ...string) *servers.MySQL) deployment {
 	open := func(addr string) opener { return openURL("mysql://root@" + addr + "/test?create_schema=true") }
 	return deployment{
-		single: func(tb testing.TB) opener { return open(start(tb).Addr()) },
+		// MariaDB's watchdog can take a step of the clock for a hang, and abort the server.
+		single: func(tb testing.TB) opener {
+			return open(start(tb, "--loose-innodb-fatal-semaphore-wait-threshold=4294967295").Addr())
+		},
 		replicated: func(t *testing.T) (opener, func()) {
 			primary := start(t, servers.SemiSync...)
 			replica := start(t, "--read-only")
