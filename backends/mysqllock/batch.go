@@ -16,8 +16,9 @@ import (
 const (
 	// maxBatch is the size of a manager's batch of renewals.
 	maxBatch = 256
-	// maxBatchData keeps a statement far below the default max_allowed_packet.
-	maxBatchData = 512 << 10
+	// maxBatchData has room for over a hundred records. On a congested network, a larger
+	// statement would be overdue before it has arrived, and be sent again.
+	maxBatchData = 80 << 10
 	// siblingGap is how long a batch waits for the next of the requests that were announced.
 	siblingGap = 10 * time.Millisecond
 )

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"database/sql"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"strings"
@@ -86,10 +87,11 @@ func (s *store) writeStatement(r *request) statement {
 func (s *store) batchStatement(requests []*request, version string) statement {
 	values := make([]string, len(requests))
 	for i, r := range requests {
-		values[i] = literal(string(r.write.Data))
+		values[i] = "'" + base64.StdEncoding.EncodeToString(r.write.Data) + "'"
 	}
-	// In the derived table, the data would make MariaDB write that table to disk.
-	data := "ELT(n + 1, " + strings.Join(values, ", ") + ")"
+	// In the derived table, the data would make MariaDB write that table to disk. Base64 is a
+	// third shorter than literal's encoding.
+	data := "FROM_BASE64(CONVERT(ELT(n + 1, " + strings.Join(values, ", ") + ") USING ascii))"
 	st := statement{write: true, server: requests[0].server}
 	if requests[0].version == "" {
 		st.head = fmt.Sprintf("%s%s, k, %s, %s, %s FROM %s WHERE ", insertInto, literal(s.opts.Prefix), literal(version), data, nowWritten, requestTable(requests))

@@ -79,7 +79,7 @@ func (f *fixture) lockRows(condition string) *sql.Tx {
 	tx, err := f.db().BeginTx(context.Background(), &sql.TxOptions{Isolation: sql.LevelReadCommitted})
 	f.Must(err)
 	f.Cleanup(func() { _ = tx.Rollback() })
-	_, err = tx.Exec("SELECT 1 FROM dlm_locks WHERE prefix = '" + f.opts.Prefix + "' AND " + condition + " FOR UPDATE")
+	_, err = tx.ExecContext(f.Ctx(), "SELECT 1 FROM dlm_locks WHERE prefix = '"+f.opts.Prefix+"' AND "+condition+" FOR UPDATE")
 	f.Must(err)
 	return tx
 }
