@@ -16,6 +16,8 @@ import (
 )
 
 const (
+	// dialTimeout and handshakeTimeout end no renewal that has a connection, and a holder
+	// keeps one open; see open_reserve.go.
 	dialTimeout = 3 * time.Second
 	// handshakeTimeout is longer, because a slow agent delays the handshake but not the dial.
 	handshakeTimeout = 4 * time.Second

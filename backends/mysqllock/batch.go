@@ -139,6 +139,9 @@ func (s *store) lead(ctx context.Context, g *guard, q *queue, r *request) {
 		return
 	}
 	q.remove(r)
+	// The batch has no deadline. Without an intent, its handshake would get a fixed timeout.
+	purpose, _ := intent.Of(ctx)
+	ctx = intent.With(ctx, purpose)
 	ctx, cancel := context.WithCancelCause(withPriority(context.WithoutCancel(ctx)))
 	r.batch = &batch{requests: []*request{r}, callers: 1, cancel: cancel}
 	go s.runBatch(ctx, g, q, r.batch)

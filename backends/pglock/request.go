@@ -14,6 +14,7 @@ import (
 
 const (
 	// abandonTimeout is how long a statement may outlive its caller, while responses are fast.
+	// A renewal's caller waits until the lock's deadline, so this ends none that could count.
 	abandonTimeout = 5 * time.Second
 	// maxSlowness bounds what slow responses add to that.
 	maxSlowness = 30 * time.Second

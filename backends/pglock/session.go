@@ -13,7 +13,8 @@ import (
 	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
-// reserveTimeout is how long a connection is reserved for the retry of a renewal.
+// reserveTimeout is how long a connection is reserved for the retry of a renewal. It ends
+// no request: a later retry waits for the next free connection.
 const reserveTimeout = time.Second
 
 // conn is a connection borrowed from a pool, for one goroutine.

@@ -17,7 +17,8 @@ import (
 
 const (
 	pkg = storeerr.Package("mysql")
-	// connectTimeout applies when database/sql connects in the background.
+	// connectTimeout applies when database/sql connects in the background, to refill a full
+	// pool. A renewal does not depend on that: it takes the next connection that is given back.
 	connectTimeout = 5 * time.Second
 )
 
