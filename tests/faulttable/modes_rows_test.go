@@ -163,6 +163,12 @@ func (c *modeCell) run(t *testing.T) {
 		return
 	}
 	c.start(rivals)
+	// If the holders took long, the state would begin before a rival has read the store's clock.
+	for _, p := range rivals {
+		if _, err := p.manager.GetLock(p.ctx, "unused"); err != nil {
+			t.Fatal(err)
+		}
+	}
 	<-due
 	c.awaitRow()
 
