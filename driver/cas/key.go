@@ -39,6 +39,7 @@ type key struct {
 	superseded     string             // a version that is known not to be the latest
 	congestedUntil time.Duration      // a ticket's life after the last race that the writer lost
 	lastRead       time.Duration      // when the writer last sent a read
+	reading        chan struct{}      // closed when that has ended; may be nil
 	holds          map[grantID]hold   // this client's grants
 	renewals       map[grantID]*view  // the renewal records that it has read or written
 	arrivals       map[string]arrival // by owner

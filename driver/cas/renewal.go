@@ -28,7 +28,7 @@ type renewal struct {
 	id    grantID
 	from  *view
 	hold  hold
-	// isRead means that the writer has sent a read of the key's record since the call was made.
+	// isRead means that the writer reads the key's record after the call was made.
 	isRead bool
 }
 
@@ -44,7 +44,7 @@ func (k *key) planRenewal(c *call) (renewal, bool) {
 	}
 	r := renewal{grant: v.Grants[i], id: v.idOf(&v.Grants[i]), from: v}
 	r.hold = k.holds[r.id]
-	r.isRead = r.grant.covered() && k.lastRead >= c.made
+	r.isRead = k.lastRead >= c.made || k.superseded == v.version && k.isPending(c)
 	if !r.grant.covered() && k.superseded == v.version && c.ttl <= maxCoveredTTL {
 		// A write has lost to a newcomer's, which has probably covered the grant at some time after
 		// its last renewal. Reading that first would cost a round trip, so counts checks it.

@@ -225,7 +225,7 @@ func TestLeaseThatIsRenewedApartLastsItsTTL(t *testing.T) {
 				if free() {
 					t.Fatal("the key is free before the TTL has passed")
 				}
-				time.Sleep(1)
+				time.Sleep(time.Nanosecond)
 				if !free() {
 					t.Error("the key is held after the TTL")
 				}
@@ -303,6 +303,41 @@ func TestRenewalApartNeedsAnEarlierCover(t *testing.T) {
 			})
 		})
 	}
+}
+
+// single is a client whose requests take turns on one connection.
+type single struct {
+	networkClient
+	turn chan struct{}
+}
+
+func (s single) Get(ctx context.Context, key string) (cas.Record, error) {
+	s.turn <- struct{}{}
+	defer func() { <-s.turn }()
+	return s.networkClient.Get(ctx, key)
+}
+
+func (s single) Put(ctx context.Context, version string, w cas.Write) (cas.Record, error) {
+	s.turn <- struct{}{}
+	defer func() { <-s.turn }()
+	return s.networkClient.Put(ctx, version, w)
+}
+
+// dlm run has one connection, and stops its command if a renewal takes a third of the TTL.
+func TestFirstContendedRenewalTakesThreeRequests(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork()
+		holder := open(t, single{n.connect(), make(chan struct{}, 1)}, cas.Options{})
+		lease := acquire(t, holder, "k", "holder", slowTTL)
+		time.Sleep(slowTTL / 3)
+		_, _ = enqueue(t.Context(), n.open(t), "waiter")
+		n.how.Store(&slowness{response: 3 * time.Second})
+		began := time.Now()
+		if err := extend(t.Context(), holder, lease); err != nil || time.Since(began) != 9*time.Second {
+			t.Errorf("it returned %v after %v", err, time.Since(began))
+		}
+	})
 }
 
 // endForOlderReleases returns when a client that knows no renewal records ends the first grant.

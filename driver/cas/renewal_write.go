@@ -29,13 +29,17 @@ func (k *key) renewApart(c *call, r renewal) {
 	defer cancel()
 	defer context.AfterFunc(b.tasks.Context(), cancel)()
 
+	since := c.made
+	if !r.grant.covered() {
+		since = max(since, r.from.seen+1) // the view that lacks the cover will not do
+	}
 	reading := make(chan response[*view], 1)
 	if !r.isRead {
 		go func() { reading <- respond(ctx, b, k.readKey) }()
 	}
 	written := respond(ctx, b, func(ctx context.Context) (*view, error) { return k.writeRenewal(ctx, c, r) })
 	if r.isRead {
-		reading <- k.viewSince(ctx, c.made)
+		reading <- k.viewSince(ctx, since)
 	}
 	read := <-reading
 
@@ -49,9 +53,18 @@ func (k *key) renewApart(c *call, r renewal) {
 	k.finishRenewal(c, r, written.value.asked)
 }
 
-// viewSince returns a view that was the latest at this time or later.
+// viewSince returns a view that was the latest at this time or later. It prefers the writer's
+// read to its own, which would queue behind that on a single connection.
 func (k *key) viewSince(ctx context.Context, since time.Duration) response[*view] {
 	k.b.mu.Lock()
+	if reading := k.reading; reading != nil && k.current < since {
+		k.b.mu.Unlock()
+		select {
+		case <-reading:
+		case <-ctx.Done():
+		}
+		k.b.mu.Lock()
+	}
 	v, current := k.view, k.current
 	k.b.mu.Unlock()
 	if current >= since {

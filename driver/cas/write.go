@@ -301,8 +301,10 @@ func (k *key) setCalls(a *attempt, calls []*call) {
 }
 
 func (k *key) refresh(a *attempt) (*view, error) {
+	reading := make(chan struct{})
+	defer close(reading)
 	k.b.mu.Lock()
-	k.lastRead = k.b.now()
+	k.lastRead, k.reading = k.b.now(), reading
 	k.b.mu.Unlock()
 	v, err := send(a.ctx, k.b, repeater{overdue: k.overdue}, func(ctx context.Context) (*view, error) {
 		return k.b.read(ctx, k.name, k.b.cachedView(k.name))
