@@ -1,11 +1,16 @@
 package mysqllock_test
 
 import (
+	"context"
 	"database/sql"
 	"errors"
+	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/go-sql-driver/mysql"
 
 	"github.com/go-dlm/dlm/backends/mysqllock"
 	"github.com/go-dlm/dlm/dlmurl"
@@ -52,6 +57,32 @@ func (f *fixture) openDB(dsn string) *sql.DB {
 
 // db returns a pool with the driver's parameters.
 func (f *fixture) db(params ...string) *sql.DB { return f.openDB(f.server.DSN("test", params...)) }
+
+type countingConn struct {
+	net.Conn
+	writes *atomic.Int32
+}
+
+func (c countingConn) Write(p []byte) (int, error) {
+	c.writes.Add(1)
+	return c.Conn.Write(p)
+}
+
+// countingDB returns a pool, and the number of writes to its connections.
+func (f *fixture) countingDB(addr string) (*sql.DB, *atomic.Int32) {
+	config, err := mysql.ParseDSN("root@tcp(" + addr + ")/test")
+	f.Must(err)
+	writes := new(atomic.Int32)
+	config.DialFunc = func(ctx context.Context, network, addr string) (net.Conn, error) {
+		c, err := new(net.Dialer).DialContext(ctx, network, addr)
+		return countingConn{c, writes}, err
+	}
+	connector, err := mysql.NewConnector(config)
+	f.Must(err)
+	db := sql.OpenDB(connector)
+	f.Cleanup(func() { db.Close() })
+	return db, writes
+}
 
 // createTable makes the fixture use a new table.
 func (f *fixture) createTable(name string) {

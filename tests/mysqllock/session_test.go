@@ -165,15 +165,16 @@ func testSilentConnections(f *fixture) {
 func testRepeatedRenewal(f *fixture) {
 	for _, size := range []int{1, 8} {
 		proxy := servers.StartProxy(f, f.server.Addr())
-		db := f.proxiedDB(proxy)
+		db, writes := f.countingDB(proxy.Addr())
 		db.SetMaxOpenConns(size)
 		b := f.over(db)
 		f.fill(db, size)
 		lease := f.Granted(b, request(fmt.Sprint(size), "a"))
 		proxy.Strand()
+		before := writes.Load()
 		first := make(chan error, 1)
 		go func() { first <- f.extend(b, lease) }()
-		f.Until("the first renewal is sent", func() bool { return db.Stats().InUse == 1 })
+		f.Until("the first renewal is sent", func() bool { return writes.Load() > before })
 		f.Must(f.extend(b, lease))
 		f.Must(<-first)
 	}
