@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	sqldriver "database/sql/driver"
+	"errors"
 	"time"
 )
 
@@ -21,7 +22,7 @@ func withPriority(ctx context.Context) context.Context {
 // with priority takes the connection of another instead, if that ends first.
 func (p *pool) connect(ctx context.Context) (*sql.Conn, error) {
 	r := p.reserve
-	if c := r.take(); c != nil && isOpen(ctx, c) {
+	if c := r.take(); c != nil && p.isOpen(ctx, c) {
 		return c, nil
 	}
 	if r == nil || ctx.Value(priorityKey{}) == nil || p.db.Stats().InUse == 0 {
@@ -71,8 +72,20 @@ func (p *pool) connect(ctx context.Context) (*sql.Conn, error) {
 	return c, nil
 }
 
-// isOpen makes the check that a pool makes before it lends a connection, and closes one that fails.
-func isOpen(ctx context.Context, c *sql.Conn) bool {
+// cancelled lets isOpen ask a pool for a connection without getting one.
+var cancelled = func() context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	return ctx
+}()
+
+// isOpen makes the checks that a pool makes before it lends a connection, and closes one that fails.
+func (p *pool) isOpen(ctx context.Context, c *sql.Conn) bool {
+	// A pool reports that the application has closed it before it looks at the context.
+	if _, err := p.db.Conn(cancelled); !errors.Is(err, context.Canceled) {
+		discard(c)
+		return false
+	}
 	return c.Raw(func(conn any) error {
 		if resetter, ok := conn.(sqldriver.SessionResetter); ok && resetter.ResetSession(ctx) != nil {
 			return sqldriver.ErrBadConn
