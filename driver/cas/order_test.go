@@ -136,6 +136,29 @@ func TestWaitersOfFewManagersAreServedInOrder(t *testing.T) {
 	}
 }
 
+// With one other client, it sleeps for at most five attempts' time, however often it has lost.
+func TestUnluckyWaiterKeepsTrying(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const losses, attempt = 20, time.Millisecond
+		c, lost := &conn{server: newServer()}, 0
+		acquire(t, c.open(t), "k", "holder", time.Hour)
+		c.onPut = func(_ cas.Write, send func() (cas.Record, error)) (cas.Record, error) {
+			if lost == losses {
+				return send()
+			}
+			lost++
+			time.Sleep(attempt)
+			return cas.Record{}, cas.ErrConflict
+		}
+		began := time.Now()
+		_, err := enqueue(t.Context(), open(t, c, cas.Options{}), "waiter")
+		if took := time.Since(began); !errors.Is(err, driver.ErrHeld) || took > losses*6*attempt {
+			t.Errorf("it returned %v after %v", err, took)
+		}
+	})
+}
+
 func TestBusyKeyServesEveryClient(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

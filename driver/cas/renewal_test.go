@@ -419,6 +419,7 @@ func TestHandOverWithASlowCommit(t *testing.T) {
 		heir := open(t, c, cas.Options{})
 		lease := acquire(t, holder, "k", "holder", time.Hour)
 		_, _ = enqueue(t.Context(), heir, "heir")
+		_, _ = enqueue(t.Context(), s.open(t), "rival")
 		release(t, holder, lease)
 		s.locked(func() {
 			rec := s.records["k"]

@@ -18,9 +18,9 @@ var contentionMutants = []mutant{
 	},
 	{
 		name: "cas/contention/holders-compete",
-		file: "driver/cas/key.go",
-		old:  "if c.ttl > 0 && k.isUrgent(c) {",
-		new:  "if false {",
+		file: "driver/cas/renewal.go",
+		old:  "if i < 0 {",
+		new:  "if true {",
 		pkg:  "./driver/cas", test: "^TestHoldersOfOneKeyKeepItOnASlowStore$",
 	},
 	{
@@ -133,7 +133,7 @@ var contentionMutants = []mutant{
 		file: "driver/cas/write.go",
 		old:  "rivals := 4 + ",
 		new:  "rivals := 4000 + ",
-		pkg:  "./driver/cas", test: "^TestBusyKeyServesEveryClient$",
+		pkg:  "./driver/cas", test: "^TestUnluckyWaiterKeepsTrying$",
 	},
 	{
 		name: "cas/contention/quota-refuses-an-existing-key",
