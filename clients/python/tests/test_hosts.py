@@ -279,6 +279,39 @@ def test_eventlets_handlers_are_used_only_by_its_thread(server):
     assert run_program(server.url, source, GREENLETS["eventlet"]) == "warned\n"
 
 
+AFTER_A_WARNING = {
+    "call": ("job.wait()", "warned\nend\n"),
+    "failed call": ("with contextlib.suppress(OSError): job.fail(OSError()) or job.wait()", "warned\nend\n"),
+    "asynchronous call": ("asyncio.run(dlm_client._async._result(job))", "warned\nend\n"),
+    "wait for a loss": ("lock.lost.wait(0)", "warned\nend\n"),
+    "exit": ("", "end\nwarned\n"),
+    "finalizer on the client's thread": ("finish(job.wait)", "end\nwarned\n"),
+    "finalizer in the hub": ("green.hubs.get_hub().schedule_call_global(0, job.wait); green.sleep(0)", "end\nwarned\n"),
+}
+
+
+@pytest.mark.parametrize(("step", "output"), AFTER_A_WARNING.values(), ids=AFTER_A_WARNING)
+def test_eventlet_logs_a_warning_although_no_caller_sleeps(server, step, output):
+    source = f"""
+        import asyncio, contextlib, logging, sys
+        logging.getLogger("dlm_client").addHandler(logging.StreamHandler(sys.stdout))
+
+        def finish(call):  # as when the client's thread is faster than the caller
+            async def work(_):
+                call()
+            job = client._runner.submit(work)
+            while not job.result:
+                green.sleep(0.001)
+            return job
+
+        lock = client.acquire("k")
+        job = finish(lambda: dlm_client._threads.warn("warned"))
+        {step}
+        print("end")
+    """
+    assert run_program(server.url, source, GREENLETS["eventlet"]) == output
+
+
 def test_waiters_leave_the_holder_a_thread_of_anyios_pool(client):
     async def request():  # as FastAPI runs a synchronous dependency, and then the handler
         lock = await anyio.to_thread.run_sync(lambda: client.acquire("k", wait=30))

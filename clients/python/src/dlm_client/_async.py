@@ -25,6 +25,7 @@ from ._outcome import Outcome, record
 from ._protocol import Claim, KeyInfo, Leader, leader
 from ._runner import Job, Runner
 from ._session import Session
+from ._threads import log_deferred_warnings
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -36,6 +37,7 @@ async def _result(job: Job[T]) -> T:
     job.on_done = partial(_call_soon, loop, done.set)
     while not job.result:
         await done.wait()
+    log_deferred_warnings()
     return job.result()
 
 

@@ -20,7 +20,7 @@ from ._errors import DlmError
 from ._http import Transport
 from ._poller import SocketLoop
 from ._session import Session
-from ._threads import new_wakeup, start_thread
+from ._threads import log_deferred_warnings, new_wakeup, start_thread
 from ._unpatched import thread
 
 T = TypeVar("T")
@@ -69,6 +69,7 @@ class Job(Generic[T]):
             if self._pid != os.getpid():  # a greenlet, or the caller of a signal handler, goes on in a child
                 raise DlmError("the process forked during the call, which belongs to the parent")
             wakeup.wait()
+        log_deferred_warnings()
         return self.result()
 
 

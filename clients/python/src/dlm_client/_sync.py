@@ -25,7 +25,7 @@ from ._outcome import Outcome, record
 from ._protocol import Claim, KeyInfo, Leader, leader
 from ._runner import Runner
 from ._session import Session
-from ._threads import MAX_BLOCK, Wakeup, new_wakeup
+from ._threads import MAX_BLOCK, Wakeup, log_deferred_warnings, new_wakeup
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -53,6 +53,7 @@ class _LossEvent(threading.Event):
                 wakeup.wait(min(left, remaining or MAX_BLOCK, MAX_BLOCK))
         finally:
             self._waiters.discard(wakeup)
+        log_deferred_warnings()
         return self.is_set()
 
 

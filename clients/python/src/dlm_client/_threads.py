@@ -5,6 +5,7 @@ C call, and would go on running in a forked child.
 """
 
 import _socket
+import atexit
 import contextvars
 import importlib
 import logging
@@ -16,7 +17,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Protocol
 
-from . import _anyio
+from . import _anyio, _loop
 from ._unpatched import queue, thread
 
 if sys.platform == "win32":
@@ -24,7 +25,7 @@ if sys.platform == "win32":
 else:
     from _socket import socketpair as socket_pair
 
-__all__ = ["MAX_BLOCK", "Wakeup", "new_wakeup", "socket_pair", "start_thread", "warn"]
+__all__ = ["MAX_BLOCK", "Wakeup", "log_deferred_warnings", "new_wakeup", "socket_pair", "start_thread", "warn"]
 
 _log = logging.getLogger("dlm_client")
 _deferred_warnings: deque[Callable[[], None]] = deque(maxlen=100)
@@ -45,6 +46,11 @@ def _uses_eventlet() -> bool:
     return bool(patcher and patcher.already_patched)
 
 
+def _in_eventlet_hub() -> bool:
+    eventlet = sys.modules["eventlet"]
+    return eventlet.getcurrent() is eventlet.hubs.get_hub().greenlet
+
+
 def start_thread(name: str, run: Callable[[], object]) -> None:
     """Start a daemon thread without the caller's context variables. Raise RuntimeError if that is impossible."""
     if sys.is_finalizing():  # Python 3.11 would wait for ever for the thread to start
@@ -59,11 +65,22 @@ def start_thread(name: str, run: Callable[[], object]) -> None:
 def warn(message: str, *args: object, error: Exception | None = None) -> None:
     """Log on another thread, because a handler can block, or an interrupted caller can have left it locked."""
     log = partial(_log.warning, message, *args, exc_info=error)
-    if _uses_eventlet():  # its locks work only within one thread, so the next caller that waits logs the warning
+    if _uses_eventlet():  # its locks work only within one thread, so a caller logs the warning
         _deferred_warnings.append(log)
         return
     with suppress(RuntimeError):
         start_thread("dlm-log", log)
+
+
+@atexit.register
+def log_deferred_warnings() -> None:
+    """Log what `warn` has left to callers. The client's thread and the hub do not: they cannot wait for a handler."""
+    if not _deferred_warnings or _loop.current.get(None) is not None or _in_eventlet_hub():
+        return
+    with suppress(IndexError):  # none is left
+        while True:
+            log = _deferred_warnings.popleft()
+            log()
 
 
 class Wakeup(Protocol):
@@ -81,10 +98,8 @@ def new_wakeup() -> Wakeup:
         gevent = sys.modules["gevent"]
         if gevent.getcurrent() is not gevent.get_hub():
             return _GeventWakeup()
-    elif _uses_eventlet():
-        eventlet = sys.modules["eventlet"]
-        if eventlet.getcurrent() is not eventlet.hubs.get_hub().greenlet:
-            return _EventletWakeup()
+    elif _uses_eventlet() and not _in_eventlet_hub():
+        return _EventletWakeup()
     return _ThreadWakeup()
 
 
@@ -157,5 +172,4 @@ class _EventletWakeup:
         with suppress(_WaitOverError, BlockingIOError):
             self._hubs.trampoline(self._reader.fileno(), read=True, timeout=timeout, timeout_exc=_WaitOverError)
             self._reader.recv(4096)
-        while _deferred_warnings:
-            _deferred_warnings.popleft()()
+        log_deferred_warnings()
