@@ -24,6 +24,13 @@ var pythonHostMutants = []mutant{
 		pkg:  pythonTests + "test_hosts.py", test: "test_main_greenlet_yields_in_its_first_wait",
 	},
 	{
+		name: "python/hosts/quick-call-logs-no-warning",
+		file: pythonSource + "_runner.py",
+		old:  "log_deferred_warnings()",
+		new:  "pass",
+		pkg:  pythonTests + "test_hosts.py", test: "test_eventlet_logs_a_warning_although_no_caller_sleeps",
+	},
+	{
 		name: "python/hosts/waiters-fill-the-thread-pool",
 		file: pythonSource + "_anyio.py",
 		old:  "limiter.total_tokens + change",

@@ -31,6 +31,13 @@ var slowStoreMutants = []mutant{
 		pkg:  "./backends/redislock/internal/server", test: "^TestSlowServerKeepsItsConnections$",
 	},
 	{
+		name: "slowstore/redis-forgets-a-stall",
+		file: "backends/redislock/internal/server/pool.go",
+		old:  "c.testing.Swap(addr, true)",
+		new:  "c.testing.Swap(addr, false)",
+		pkg:  "./backends/redislock/internal/server", test: "^TestStallDuringAFailedPoolTestIsNotForgotten$",
+	},
+	{
 		name: "slowstore/redis-release-queues-behind-acquisitions",
 		file: "backends/redislock/internal/server/batch.go",
 		old:  ", release: r.Release}",

@@ -70,25 +70,43 @@ func (c *Conn) testAllPools() {
 	})
 }
 
-// testPools closes the idle connections that do not respond. The node is nil outside a cluster.
+// testPools responds to a stalled request by testing its node's pools, one test at a time.
+// The node is nil outside a cluster.
 func (c *Conn) testPools(node *redis.Client) {
-	client, addr := cmp.Or(node, c.Single), addrOf(node)
-	if _, running := c.testing.LoadOrStore(addr, true); running || client == nil {
+	addr := addrOf(node)
+	if _, running := c.testing.Swap(addr, true); running {
 		return
 	}
+	c.testing.Store(addr, false)
+	tested := c.closeSilent(node)
 	// The pause limits the pings that impatient callers cause.
-	defer func() { time.AfterFunc(idlePingTimeout, func() { c.testing.Delete(addr) }) }()
+	time.AfterFunc(idlePingTimeout, func() {
+		// A failed test has not helped the requests that stalled meanwhile. To wait for
+		// another stall would cost a renewal one of its last attempts.
+		if stalled, _ := c.testing.LoadAndDelete(addr); stalled == true && !tested {
+			c.testPools(node)
+		}
+	})
+}
+
+// closeSilent closes the idle connections that do not respond. It returns false if it could
+// not test them, because a new connection got no response either.
+func (c *Conn) closeSilent(node *redis.Client) (tested bool) {
+	client, addr := cmp.Or(node, c.Single), addrOf(node)
+	if client == nil {
+		return true
+	}
 	if c.UsesSentinel() {
 		go redialSentinel(client.Options())
 	}
 	stats := client.PoolStats()
 	if stats.TotalConns == 0 && (stats.PipelineStats == nil || stats.PipelineStats.TotalConns == 0) {
-		return
+		return true
 	}
 	c.silent.Store(true)
 	took, err := c.timeNewPing(client.Options())
 	if err != nil {
-		return
+		return false
 	}
 	c.silent.Store(took > stallDelay)
 	priority := c.priorityOf(node)
@@ -96,12 +114,13 @@ func (c *Conn) testPools(node *redis.Client) {
 	pingIdle(client.WithTimeout(idlePingTimeout + 2*took)) // shares the pools
 	priority.endUse()
 	if took > stallDelay {
-		return
+		return true
 	}
 	// The server responds promptly, so the stalled pipelines must not count against new ones.
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	maps.DeleteFunc(c.lanes, func(id laneID, l *lane) bool { return id.addr == addr && len(l.pipelines) == cap(l.pipelines) })
+	return true
 }
 
 // closeIdle closes the idle connections.
@@ -184,7 +203,8 @@ func pingOnce(client *redis.Client, pipelined bool) {
 
 // redialSentinel gets the client past its dead connections to a Sentinel. Their pool is
 // private, but every dial takes one to ask for the primary's address. Each round
-// therefore doubles the dials, until one finishes.
+// therefore doubles the dials, until one finishes. If all PoolSize connections are dead, none
+// finishes before the ReadTimeout.
 func redialSentinel(o *redis.Options) {
 	ctx, finish := context.WithTimeout(context.Background(), idlePingTimeout)
 	defer finish()

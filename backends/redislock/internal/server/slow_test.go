@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"runtime"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -42,18 +43,20 @@ func (s *slowServer) serve(conn net.Conn) {
 			_, _ = fmt.Fscanf(r, "$%d\r\n", &size) // the next command reports a failure
 			_, _ = io.CopyN(&command, r, size+2)
 		}
-		reply, delay := "+OK\r\n", time.After(time.Duration(s.delay.Load()))
+		reply, delay := "+OK\r\n", after(time.Duration(s.delay.Load()))
 		switch {
 		case strings.Contains(command.String(), "hello"):
 			s.logins.Add(1)
 			reply = "-ERR unknown command\r\n"
 			if !s.slowLogin.Load() {
-				delay = time.After(0)
+				delay = after(0)
 			}
 		case strings.Contains(command.String(), "evalsha") && s.noScripts.Load():
 			reply = "-NOSCRIPT No matching script\r\n"
 		case strings.Contains(command.String(), "evalsha") && s.slowLogin.Load():
 			reply = "*0\r\n" // the test of permissions finds no denial
+		case strings.Contains(command.String(), "get-master-addr-by-name"):
+			reply = "*2\r\n+127.0.0.1\r\n+2\r\n"
 		case strings.Contains(command.String(), "hangs"):
 			delay = nil
 		}
@@ -66,7 +69,22 @@ func (s *slowServer) serve(conn net.Conn) {
 	}
 }
 
+// after is time.After without a timer for 0. With the race detector, Go 1.26 can crash when
+// several goroutines of a bubble select on timers that are already due.
+func after(d time.Duration) <-chan time.Time {
+	if d > 0 {
+		return time.After(d)
+	}
+	due := make(chan time.Time)
+	close(due)
+	return due
+}
+
 func withSlowServer(t *testing.T, test func(*testing.T, *slowServer, *Conn)) {
+	// go-redis keeps timers in a sync.Pool, and one from this bubble would crash a later test.
+	// Two collections empty the pool.
+	defer runtime.GC()
+	defer runtime.GC()
 	synctest.Test(t, func(t *testing.T) {
 		closed, closeServer := context.WithCancel(t.Context())
 		s := &slowServer{closed: closed}
