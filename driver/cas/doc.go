@@ -18,8 +18,9 @@
 // earlier step can end a lease early; see [Options.IgnoreStoreClock].
 //
 // Holders and waiters of a key write the same record, and one write succeeds per round trip.
-// A holder that cannot wait for its turn renews in a record of its own, so no number of other
-// clients can cost it its lock. A grant or renewal counts only once the store has acknowledged it.
+// A holder that cannot wait for its turn renews in a record of its own, for which other clients
+// do not compete. The store must have room for that record. A grant or renewal counts only
+// once the store has acknowledged it.
 //
 // # Slow stores
 //

@@ -76,6 +76,8 @@ type call struct {
 	overdue bool // the writer has had it for longer than renewalWait
 	apart   apartState
 	timer   *time.Timer // see startRenewal; nil for most calls
+	// writtenApart is set if its renewal record may have been written.
+	writtenApart bool
 }
 
 // deliver passes on a call's first result. Backend.mu is held.
@@ -250,7 +252,7 @@ func (k *key) finish(a *attempt, err error) {
 	k.conflicts = 0
 	for i, c := range a.calls {
 		if err != nil {
-			c.deliver(result{err: a.explain(err)})
+			c.deliver(result{err: a.explain(c, err)})
 			continue
 		}
 		if r := a.results[i]; c.enqueue && errors.Is(r.err, driver.ErrHeld) {

@@ -144,6 +144,7 @@ func (k *key) renewOverdue() {
 // startApart starts renewApart. The mutex is held.
 func (k *key) startApart(c *call, r renewal) {
 	c.apart, c.sent = apartRunning, true
+	c.writtenApart = true
 	k.markWriting(r.id, time.Now())
 	k.b.tasks.Go(func() { k.renewApart(c, r) })
 }

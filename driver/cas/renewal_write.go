@@ -7,7 +7,11 @@ import (
 
 	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/internal/backend/intent"
+	"github.com/go-dlm/dlm/internal/backend/storeerr"
 )
+
+// errUnchecked reports a renewal record that may have been written despite a conflict.
+var errUnchecked = errors.New("the outcome of a conflicting write is unknown")
 
 // readKey reads the key's record beside the writer.
 func (k *key) readKey(ctx context.Context) (*view, error) {
@@ -47,6 +51,7 @@ func (k *key) renewApart(c *call, r renewal) {
 	defer b.mu.Unlock()
 	k.markWriting(r.id, time.Time{})
 	if written.err != nil || read.err != nil || !r.counts(written.value, read.value) {
+		c.writtenApart = !storeerr.HadNoEffect(written.err)
 		k.failRenewal(c)
 		return
 	}
@@ -94,11 +99,14 @@ func (k *key) markWriting(id grantID, since time.Time) {
 }
 
 // writeRenewal writes a renewal record, and returns its view. A conflict comes from an earlier
-// renewal of the same grant, whose response is late or lost.
+// renewal of the same grant, whose response is late or lost, or from a copy of this write.
 func (k *key) writeRenewal(ctx context.Context, c *call, r renewal) (*view, error) {
-	for {
+	for conflicted := false; ; conflicted = true {
 		previous := k.b.cachedRenewal(k.name, r.id)
 		v, err := k.putRenewal(ctx, r, previous)
+		if conflicted && storeerr.HadNoEffect(err) {
+			return nil, errUnchecked
+		}
 		if !errors.Is(err, ErrConflict) || c.ctx.Err() != nil {
 			return v, err
 		}
@@ -106,7 +114,7 @@ func (k *key) writeRenewal(ctx context.Context, c *call, r renewal) (*view, erro
 			continue
 		}
 		if err := k.b.readRenewals(ctx, k.name, []grantID{r.id}); err != nil {
-			return nil, err
+			return nil, errUnchecked
 		}
 	}
 }

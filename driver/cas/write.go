@@ -40,6 +40,8 @@ type attempt struct {
 	floor   floorReading // of a reservation that lost a race, in this attempt or the one before
 	// unacknowledged counts the writes of earlier attempts that were applied without a response.
 	unacknowledged int
+	// unchecked is set from a conflict until a read has shown whether that write was applied.
+	unchecked bool
 }
 
 // errOutdated ends an attempt whose callers have left, or that must let a holder's call go first.
@@ -126,12 +128,16 @@ func lastDeadline(calls []*call) (last time.Time) {
 	return last
 }
 
-// explain returns the error for the callers of an attempt whose last request failed with err.
-func (a *attempt) explain(err error) error {
+// explain returns the error for a call of an attempt whose last request failed with err.
+// Backend.mu is held.
+func (a *attempt) explain(c *call, err error) error {
 	if errors.Is(err, context.Canceled) && errors.Is(context.Cause(a.ctx), driver.ErrClosed) {
 		return driver.ErrClosed
 	}
-	if a.unacknowledged > 0 && storeerr.HadNoEffect(err) {
+	// An invalid record explains the conflict, and every retry would meet it again.
+	unchecked := a.unchecked && c.sent && !errors.Is(err, driver.ErrInvalid)
+	mayBeApplied := a.unacknowledged > 0 || unchecked || c.writtenApart
+	if mayBeApplied && storeerr.HadNoEffect(err) {
 		return fmt.Errorf("a write was not acknowledged, and its repeat failed: %v", err)
 	}
 	return err
@@ -151,6 +157,7 @@ func (k *key) try(a, failed *attempt) (err error) {
 	a.began = k.b.now()
 	if failed != nil {
 		a.floor, a.unacknowledged = failed.floor, failed.unacknowledged
+		a.unchecked = failed.writeID != ""
 	}
 	v := k.b.cachedView(k.name)
 	if v == nil || failed != nil || k.b.likelyStale(v) {
@@ -310,7 +317,7 @@ func (k *key) refresh(a *attempt) (*view, error) {
 		return k.b.read(ctx, k.name, k.b.cachedView(k.name))
 	})
 	if err == nil {
-		a.fresh = true
+		a.fresh, a.unchecked = true, false
 		k.install(v)
 	}
 	return v, err

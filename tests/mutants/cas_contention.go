@@ -10,6 +10,20 @@ var contentionMutants = []mutant{
 		pkg:  "./driver/cas", test: "^TestWriteThatWasOnlyReadBackDoesNotCount$",
 	},
 	{
+		name: "cas/contention/unchecked-write-counts-as-refused",
+		file: "driver/cas/write.go",
+		old:  "a.unchecked && c.sent",
+		new:  "false",
+		pkg:  "./driver/cas", test: "^TestAppliedWriteIsNeverReportedAsRefused$",
+	},
+	{
+		name: "cas/contention/renewal-record-counts-as-refused",
+		file: "driver/cas/write.go",
+		old:  " || c.writtenApart",
+		new:  "",
+		pkg:  "./driver/cas", test: "^TestAppliedWriteIsNeverReportedAsRefused$",
+	},
+	{
 		name: "cas/contention/slow-acknowledgement-is-never-awaited",
 		file: "driver/cas/write.go",
 		old:  "patientConflicts: a.unacknowledged",
