@@ -33,7 +33,8 @@ var _ interface {
 // contact the server: the first call reports any problem with the setup.
 //
 // While it holds a lock, the backend keeps one of db's connections for renewals, unless db
-// is limited to one. All backends over the same db share that connection.
+// is limited to one. It raises db's limit by one meanwhile, so the application loses none.
+// All backends over the same db share that connection.
 func New(db *sql.DB, opts *Options) (*Backend, error) {
 	s, err := newStore(db, opts)
 	if err != nil {

@@ -18,9 +18,9 @@
 // # Connections
 //
 // Each statement borrows a connection, and leaves its settings as they were. It reaches the
-// same table whichever database the application has selected there. Locks can
-// expire while the application occupies all connections that SetMaxOpenConns allows, so
-// such an application should open a second [sql.DB] for them. After a timeout or a
+// same table whichever database the application has selected there. One connection is kept
+// for renewals; see [New]. If SetMaxOpenConns allows only one, locks can expire while the
+// application occupies it, so open a second [sql.DB] for them. After a timeout or a
 // read-only error, the backend closes the pool's idle connections.
 //
 // # Errors

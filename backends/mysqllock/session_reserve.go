@@ -27,6 +27,8 @@ type reserve struct {
 	db    *sql.DB
 	users int // reserves.mu guards it
 	tasks *task.Group
+	// private is store.private. The size of such a pool includes the kept connection.
+	private bool
 	// kept has the connection while no statement uses it. It is filled only under mu.
 	kept chan *sql.Conn
 	// wanted passes a connection straight to a statement that waits for one; see connect.
@@ -37,6 +39,7 @@ type reserve struct {
 	// Until shortUntil, a short lease is held. warmed is the last check of its second connection.
 	shortUntil, warmed time.Time
 	timer              *time.Timer // for maintain; nil if none is set
+	raisedTo           int         // the limit that raiseLimit has set, or 0
 }
 
 type heldKey struct {
@@ -100,6 +103,7 @@ func (r *reserve) change(edit func()) {
 	defer r.mu.Unlock()
 	edit()
 	if len(r.held) == 0 {
+		r.restoreLimit()
 		if c := r.take(); c != nil {
 			_ = c.Close() // it fails only if the connection is closed already
 		}
@@ -174,6 +178,7 @@ func (r *reserve) keep(c *sql.Conn) bool {
 	}
 	select {
 	case r.kept <- c:
+		r.raiseLimit()
 		return true
 	default:
 		return false

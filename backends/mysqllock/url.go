@@ -64,6 +64,7 @@ func (m *mysqlURL) open(ctx context.Context) (driver.Backend, error) {
 	b, err := New(db, &m.opts)
 	if err == nil {
 		b.store.private = true
+		b.store.reserve.private = true
 	}
 	return storeurl.Adopt(b, err, func() error {
 		_ = db.Close() // it reports connections that were broken already

@@ -37,6 +37,13 @@ var mysqlMutants = []mutant{
 		pkg:  "./tests/mysqllock", test: "^TestMariaDB$/^RenewalsShareAStatement$",
 	},
 	{
+		name: "mysql/application-waits-for-the-kept-connection",
+		file: "backends/mysqllock/session_limit.go",
+		old:  "r.db.Stats().InUse >= limit",
+		new:  "false",
+		pkg:  "./tests/mysqllock", test: "^TestMariaDB$/^ApplicationWaitsForTheKeptConnection$",
+	},
+	{
 		name: "mysql/application-takes-every-connection",
 		file: "backends/mysqllock/session.go",
 		old:  "kept = intact && ",

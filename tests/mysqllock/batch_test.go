@@ -158,10 +158,7 @@ func testApplicationUsesUpThePool(f *fixture) {
 	}
 	defer application.Wait()
 	defer cancel()
-	f.Until("the pool is used up", func() bool { return db.Stats().InUse == size && len(borrowed) >= size-1 })
-	if len(borrowed) == size {
-		f.Fatal("the application has got every connection")
-	}
+	f.Until("the application has all its connections", func() bool { return len(borrowed) >= size })
 	var holders sync.WaitGroup
 	for i, b := range backends {
 		holders.Go(func() {
@@ -171,5 +168,40 @@ func testApplicationUsesUpThePool(f *fixture) {
 		})
 	}
 	holders.Wait()
-	f.Until("the application has the whole pool", func() bool { return len(borrowed) == size })
+	f.Until("the kept connection is closed", func() bool { return db.Stats().OpenConnections == size })
+	if limit := db.Stats().MaxOpenConnections; limit != size || len(borrowed) != size {
+		f.Errorf("the application has %d connections and a limit of %d, want %d", len(borrowed), limit, size)
+	}
+}
+
+// The application starts to wait while the acquisition has the pool's last connection.
+func testApplicationWaitsForTheKeptConnection(f *fixture) {
+	db := f.db()
+	db.SetMaxOpenConns(2)
+	b := f.over(db)
+	f.Must(b.Release(f.Ctx(), f.Granted(b, request("k", "a"))))
+	first, err := db.Conn(f.Ctx())
+	f.Must(err)
+	defer first.Close()
+	blocker := f.lockRows("lock_key = 'k'")
+	results := make(chan error, 2)
+	go func() {
+		_, err := b.Acquire(f.Ctx(), request("k", "b"))
+		results <- err
+	}()
+	f.Until("the pool is used up", func() bool { return db.Stats().InUse == 2 })
+	waits := db.Stats().WaitCount
+	go func() { results <- db.PingContext(f.Ctx()) }()
+	f.Until("the application has asked", func() bool { return db.Stats().WaitCount > waits || len(results) > 0 })
+	f.Must(blocker.Rollback())
+	f.Must(errors.Join(<-results, <-results))
+	if _, err := f.backend().Acquire(f.Ctx(), request("k", "rival")); !errors.Is(err, driver.ErrHeld) {
+		f.Errorf("a rival got %v, want the lock still held", err)
+	}
+
+	db.SetMaxOpenConns(7)
+	f.Must(b.Close())
+	if limit := db.Stats().MaxOpenConnections; limit != 7 {
+		f.Errorf("the application's new limit of 7 has become %d", limit)
+	}
 }
