@@ -42,6 +42,7 @@ type key struct {
 	reading        chan struct{}      // closed when that has ended; may be nil
 	holds          map[grantID]hold   // this client's grants
 	renewals       map[grantID]*view  // the renewal records that it has read or written
+	deferred       []*call            // the renewals that wait for an earlier write, oldest first
 	arrivals       map[string]arrival // by owner
 
 	// These fields belong to the writer while it runs.

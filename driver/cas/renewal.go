@@ -71,12 +71,11 @@ func (k *key) startRenewal(c *call) {
 	r, _ := k.planRenewal(c)
 	if wait := time.Until(r.hold.writing.Add(min(k.b.patience(), c.ttl/3))); wait > 0 {
 		// The response to an earlier renewal is not overdue yet. A second write would conflict with it.
+		k.deferred = append(k.deferred, c)
 		c.timer = time.AfterFunc(wait, func() {
 			k.b.mu.Lock()
 			defer k.b.mu.Unlock()
-			if !c.ended {
-				k.startRenewal(c)
-			}
+			k.resumeRenewals()
 		})
 		return
 	}
@@ -85,6 +84,19 @@ func (k *key) startRenewal(c *call) {
 	}
 	k.enqueue(c)
 	c.timer = time.AfterFunc(renewalWait(c.ttl), func() { k.overtakeWriter(c) })
+}
+
+// resumeRenewals starts the deferred calls again. The oldest goes first, because the later
+// ones are its repeats, whose callers may not wait for a response. The mutex is held.
+func (k *key) resumeRenewals() {
+	calls := k.deferred
+	k.deferred = nil
+	for _, c := range calls {
+		c.timer.Stop()
+		if !c.ended {
+			k.startRenewal(c)
+		}
+	}
 }
 
 // divert takes a call away from the writer if the key's clients would need too long to write

@@ -442,3 +442,28 @@ func TestHandOverWithASlowCommit(t *testing.T) {
 		time.Sleep(time.Minute)
 	})
 }
+
+func TestRenewalFollowsAnAbandonedOneAtOnce(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const roundTrip = 3 * time.Second
+		n := newNetwork()
+		n.how.Store(&slowness{response: roundTrip})
+		b := open(t, n.connect(), cas.Options{})
+		req := driver.Request{Key: "k", Owner: "other", TTL: 30 * time.Second, Mode: driver.Shared, Limit: 1}
+		_, otherErr := n.open(t).Acquire(t.Context(), req)
+		req.Owner = "holder"
+		lease, err := b.Acquire(t.Context(), req)
+		if err := errors.Join(otherErr, err); err != nil {
+			t.Fatal(err)
+		}
+		began := time.Now()
+		impatient, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_ = extend(impatient, b, lease) // its write goes on
+		err = extend(t.Context(), b, lease)
+		if took := time.Since(began); err != nil || took != 2*roundTrip {
+			t.Errorf("%v after %v, want a success after %v", err, took, 2*roundTrip)
+		}
+	})
+}

@@ -50,6 +50,7 @@ func (k *key) renewApart(c *call, r renewal) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	k.markWriting(r.id, time.Time{})
+	defer k.resumeRenewals()
 	if written.err != nil || read.err != nil || !r.counts(written.value, read.value) {
 		c.writtenApart = !storeerr.HadNoEffect(written.err)
 		k.failRenewal(c)

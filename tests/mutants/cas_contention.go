@@ -24,6 +24,13 @@ var contentionMutants = []mutant{
 		pkg:  "./driver/cas", test: "^TestAppliedWriteIsNeverReportedAsRefused$",
 	},
 	{
+		name: "cas/contention/deferred-renewal-sleeps-on",
+		file: "driver/cas/renewal_write.go",
+		old:  "defer k.resumeRenewals()",
+		new:  "",
+		pkg:  "./driver/cas", test: "^TestRenewalFollowsAnAbandonedOneAtOnce$",
+	},
+	{
 		name: "cas/contention/slow-acknowledgement-is-never-awaited",
 		file: "driver/cas/write.go",
 		old:  "patientConflicts: a.unacknowledged",
