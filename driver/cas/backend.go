@@ -14,6 +14,7 @@ import (
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
 	"github.com/go-dlm/dlm/internal/backend/task"
 	"github.com/go-dlm/dlm/internal/pace"
+	"github.com/go-dlm/dlm/internal/suspend"
 )
 
 const (
@@ -31,9 +32,10 @@ type Backend struct {
 	store Store
 	opts  Options
 	name  storeerr.Package
-	id    string // names this client in its entries
-	start time.Time
+	id    string        // names this client in its entries
 	life  time.Duration // of a ticket
+	// now reads the backend's monotonic clock. It counts suspends, during which leases run on.
+	now func() time.Duration
 	// exactTickets is set by tests that check when a ticket lapses.
 	exactTickets bool
 
@@ -73,7 +75,7 @@ func New(store Store, opts Options) (*Backend, error) {
 		return nil, err
 	}
 	return &Backend{
-		store: store, opts: opts, name: storeerr.Package(opts.Name), id: newID() + renewsApart, start: time.Now(),
+		store: store, opts: opts, name: storeerr.Package(opts.Name), id: newID() + renewsApart, now: suspend.NewClock().Now,
 		life: lockrules.TicketLife(opts.LivenessWindow), tasks: task.NewGroup(), sweeps: task.NewGroup(),
 		clock:     serverclock.Clock{Backend: opts.Name, Slack: opts.ClockResolution + opts.ClockSkew},
 		reclaimer: reclaimer{turn: make(chan struct{}, 1)},
@@ -81,9 +83,6 @@ func New(store Store, opts Options) (*Backend, error) {
 		gate:      gate.Gate{Width: gateWidth}, keys: make(map[string]*key),
 	}, nil
 }
-
-// now reads the backend's monotonic clock.
-func (b *Backend) now() time.Duration { return time.Since(b.start) }
 
 // Properties implements [driver.Backend].
 func (b *Backend) Properties() driver.Properties {

@@ -170,4 +170,12 @@ var clockMutants = []mutant{
 		new:  "(true OR k.expires",
 		pkg:  "./tests/allstores", test: "^TestClockSetForward$/^postgres$/^ManyKeys$",
 	},
+	{
+		name: "clock/suspend-is-not-counted",
+		file: "internal/suspend/clock.go",
+		old:  `return awake + c.slept`,
+		new:  `return awake`,
+		pkg:  "./internal/suspend",
+		test: "^TestClockCountsSuspends$",
+	},
 }

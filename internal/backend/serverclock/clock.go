@@ -13,7 +13,13 @@ package serverclock
 import (
 	"sync"
 	"time"
+
+	"github.com/go-dlm/dlm/internal/suspend"
 )
+
+// localTime reads this process's clock. It counts suspends, which would otherwise look like
+// steps of every server's clock.
+var localTime = suspend.NewClock().Now
 
 const (
 	// resolution is the smallest gain that is reported, or sent separately in a [Bound].

@@ -183,24 +183,6 @@ func TestOvertakenResponse(t *testing.T) {
 	})
 }
 
-func TestLocalClockCountsSuspends(t *testing.T) {
-	var slept time.Duration
-	reads := 0
-	c := &localClock{base: time.Now(), suspended: func() time.Duration {
-		reads++
-		return slept
-	}}
-	first := c.now()
-	slept = time.Hour
-	c.lead -= slept // as if the wall clock had advanced without the monotonic clock
-	if got := c.now() - first; got < slept {
-		t.Errorf("%v have passed, want at least %v", got, slept)
-	}
-	if reads < 2 {
-		t.Errorf("the suspend time was read %d times", reads)
-	}
-}
-
 // A request's expiry time counts from Latest, and a withdrawal waits until that has passed.
 func TestSpreadCoversTheError(t *testing.T) {
 	for _, there := range []time.Duration{0, time.Second, 3 * time.Second} {
