@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/go-dlm/dlm/internal/backend/task"
+	"github.com/go-dlm/dlm/internal/pace"
 	"github.com/go-dlm/dlm/internal/shard"
 )
 
@@ -39,6 +40,7 @@ type shardMember struct {
 	restarts    shard.Restarts
 	pace        shard.Pace
 	vacancies   shardVacancies
+	responses   pace.Estimate // of the reads of the roster
 
 	mu       sync.Mutex
 	tasks    map[string]*shardTask
@@ -53,6 +55,7 @@ type shardTask struct {
 	cancel  context.CancelCauseFunc
 	wanted  chan struct{} // receives when a successor waits for the failing shard
 	offered bool          // the request is for another member's failing shard, and outside the quota
+	free    bool          // the request is for a free shard, and ends without waiting in its queue
 	held    bool          // the lock has been granted
 	ending  bool          // the member has withdrawn the request, or is giving the shard up
 }
@@ -202,11 +205,11 @@ func (s *shardMember) take(r *shardRound, state shard.State) {
 		return
 	}
 	ctx, cancel := context.WithCancelCause(s.ctx)
-	t := &shardTask{cancel: cancel, wanted: make(chan struct{}, 1), offered: r.accepted[state.Shard]}
+	t := &shardTask{cancel: cancel, wanted: make(chan struct{}, 1), offered: r.accepted[state.Shard], free: state.Free}
 	s.tasks[name] = t
 	s.wg.Go(func() {
 		defer cancel(nil)
-		s.own(ctx, t, name, state.Free)
+		s.own(ctx, t, name)
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		delete(s.tasks, name)
@@ -214,10 +217,16 @@ func (s *shardMember) take(r *shardRound, state shard.State) {
 }
 
 // withdraw ends the request for a shard. One that has been granted meanwhile stays until it has a successor.
+//
+// A staying member completes a request for a free shard, even above its quota. On a slow store
+// that takes several polls, and the shard would stay free if each poll withdrew it.
 func (s *shardMember) withdraw(i int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if t := s.tasks[s.list.Names[i]]; t != nil && !t.held {
+	switch t := s.tasks[s.list.Names[i]]; {
+	case t == nil, t.held:
+	case t.free && s.staying.Err() == nil:
+	default:
 		t.end(ErrShardMoved)
 	}
 }
@@ -237,9 +246,9 @@ func (s *shardMember) give(i int, failing bool) {
 }
 
 // own acquires a shard, works on it until ctx ends, and releases it.
-func (s *shardMember) own(ctx context.Context, t *shardTask, name string, free bool) {
+func (s *shardMember) own(ctx context.Context, t *shardTask, name string) {
 	// If another member is first to take a free shard, it will keep it. Waiting would be in vain.
-	lock, err := s.g.acquire(ctx, shard.NamedKey(s.g.name, name), &AcquireOptions{Label: string(s.name), NoWait: free})
+	lock, err := s.g.acquire(ctx, shard.NamedKey(s.g.name, name), &AcquireOptions{Label: string(s.name), NoWait: t.free})
 	if err == nil {
 		s.work.acquired(name)
 	}

@@ -16,6 +16,8 @@ const (
 	patrolAfterPolls = 5
 	// vacantPolls is how long free shards are left to the members whose quotas include them.
 	vacantPolls = 2
+	// vacantRoundTrips is added to that. It is what those members need to find and acquire a shard.
+	vacantRoundTrips = 8
 )
 
 // shardVacancies is a member's progress in finding shards that stay without an owner.
@@ -90,6 +92,7 @@ func (s *shardMember) sample(r *shardRound) []int {
 func (s *shardMember) vacancyTimeout(r *shardRound) time.Duration {
 	poll := s.g.cfg.PollInterval
 	timeout := vacantPolls*poll - poll/2 // between two polls, so that their jitter does not matter
+	timeout += vacantRoundTrips * s.responses.Slowest()
 	switch {
 	case r.fails:
 		return 4 * timeout

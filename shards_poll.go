@@ -65,11 +65,13 @@ func (s *shardMember) adoptList() {
 // read has failed or the member is not admitted.
 func (s *shardMember) readMembers(ctx context.Context) (roster shard.Roster, ok bool) {
 	g := s.g
+	sent := time.Now()
 	info, err := g.m.GetLock(ctx, shard.MembersKey(g.name))
 	if err != nil {
 		s.failIfFinal(err)
 		return nil, false
 	}
+	s.responses.Observe(time.Since(sent))
 	roster = shard.ReadRoster(info)
 	s.restarts.Observe(time.Now(), append(shard.ReadWaiting(info), roster...))
 	admission := roster.Admit(s.name)

@@ -424,6 +424,44 @@ func TestShardsStayOnASlowStore(t *testing.T) {
 	}
 }
 
+// An acquisition can take many polls, as that of a new key does on a slow MySQL.
+func TestShardsOfAHungMemberAreTakenOnASlowStore(t *testing.T) {
+	for kind, named := range map[string]bool{"numbered": false, "named": true} {
+		t.Run(kind, func(t *testing.T) {
+			withSickFleet(t, 6, func(t *testing.T, f *sickFleet) {
+				f.named = named
+				healthy := f.start(behaviour{})
+				defer sicknesses["hangs in its reads"](f)()
+				defer healthy.Inject(drivertest.Fault{Kind: drivertest.Delay, Op: drivertest.OpAcquire, Delay: 3 * time.Second}).Remove()
+				time.Sleep(2 * time.Minute)
+				if got := f.shardsOf(healthy); len(got) != 6 {
+					t.Errorf("the healthy member has the shards %v, want all", got)
+				}
+			})
+		})
+	}
+}
+
+// A member that took a free shard above its quota would have to pass it on.
+func TestShardPatrolWaitsLongerOnASlowStore(t *testing.T) {
+	withFleet(t, 6, func(t *testing.T, f *fleet) {
+		const roundTrip = 3 * time.Second
+		f.join(3)
+		f.settle()
+		for _, m := range f.members[1:] {
+			defer m.Inject(drivertest.Fault{Kind: drivertest.Delay, Op: drivertest.OpInspect, Delay: roundTrip}).Remove()
+		}
+		slow := f.members[2].Inject(drivertest.Fault{Kind: drivertest.Hang, Op: drivertest.OpAcquire})
+		f.crash(0)
+		time.Sleep(shardTTL + 16*roundTrip)
+		slow.Remove()
+		time.Sleep(2 * time.Minute)
+		if got := f.wantBalance(); got.moves != 2 {
+			t.Errorf("%d moves for the 2 shards of the crashed member", got.moves)
+		}
+	})
+}
+
 func TestShardsAtClose(t *testing.T) {
 	withFleet(t, 2, func(t *testing.T, f *fleet) {
 		m := f.start(2, func(ctx context.Context, _ *member, _ int) error {

@@ -138,4 +138,20 @@ var shardMutants = []mutant{
 		pkg:  ".",
 		test: "^TestWantedIgnoresItsOwnEarlierWait$",
 	},
+	{
+		name: "shards/slow-request-for-a-free-shard-is-withdrawn",
+		file: "shards_member.go",
+		old:  `case t.free && s.staying.Err() == nil:`,
+		new:  `case false:`,
+		pkg:  ".",
+		test: "^TestShardsOfAHungMemberAreTakenOnASlowStore$",
+	},
+	{
+		name: "shards/patrol-ignores-a-slow-store",
+		file: "shards_patrol.go",
+		old:  `vacantRoundTrips = 8`,
+		new:  `vacantRoundTrips = 0`,
+		pkg:  ".",
+		test: "^TestShardPatrolWaitsLongerOnASlowStore$",
+	},
 }
