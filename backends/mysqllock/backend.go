@@ -69,8 +69,12 @@ func NewLockManager(db *sql.DB, cfg *dlm.LockConfig, opts *Options) (*dlm.Manage
 // Close implements [driver.Backend]. It deletes the rows of released keys, and leaves the
 // [sql.DB] open.
 func (b *Backend) Close() error {
-	if !b.closed.Swap(true) {
-		defer b.store.leaveReserve()
+	if b.closed.Swap(true) {
+		return nil
 	}
-	return b.engine.Close()
+	err := b.engine.Close()
+	b.store.batches.Stop()
+	b.store.batches.Wait()
+	b.store.leaveReserve()
+	return err
 }

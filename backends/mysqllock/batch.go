@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/go-dlm/dlm/driver"
 	"github.com/go-dlm/dlm/driver/cas"
 	"github.com/go-dlm/dlm/internal/backend/intent"
 	"github.com/go-dlm/dlm/internal/backend/task"
@@ -144,12 +145,16 @@ func (s *store) lead(ctx context.Context, g *guard, q *queue, r *request) {
 	ctx = intent.With(ctx, purpose)
 	ctx, cancel := context.WithCancelCause(withPriority(context.WithoutCancel(ctx)))
 	r.batch = &batch{requests: []*request{r}, callers: 1, cancel: cancel}
-	go s.runBatch(ctx, g, q, r.batch)
+	run := func() { s.runBatch(ctx, g, q, r.batch) }
+	if !s.batches.Go(run) {
+		cancel(driver.ErrClosed)
+		go run() // it only passes on the error and the turn
+	}
 }
 
 func (s *store) runBatch(ctx context.Context, g *guard, q *queue, b *batch) {
 	defer b.cancel(nil)
-	defer context.AfterFunc(s.reserve.tasks.Context(), func() { b.cancel(nil) })()
+	defer context.AfterFunc(s.batches.Context(), func() { b.cancel(nil) })()
 	filled := false
 	fill := func() {
 		if !filled {

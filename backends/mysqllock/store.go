@@ -15,6 +15,7 @@ import (
 	"github.com/go-dlm/dlm/driver/cas"
 	"github.com/go-dlm/dlm/internal/backend/intent"
 	"github.com/go-dlm/dlm/internal/backend/storeerr"
+	"github.com/go-dlm/dlm/internal/backend/task"
 )
 
 // store implements [cas.Store].
@@ -25,6 +26,8 @@ type store struct {
 	private bool
 
 	reads, inserts, updates queues
+	// batches runs their statements, which can outlast their callers until Close.
+	batches *task.Group
 
 	verifying chan struct{}         // a mutex for verify
 	guard     atomic.Pointer[guard] // nil until the server and the table are verified
@@ -36,7 +39,7 @@ func newStore(db *sql.DB, opts *Options) (*store, error) {
 		return nil, pkg.Invalidf("db is nil")
 	}
 	o, err := opts.withDefaults()
-	s := &store{pool: &pool{db: db}, opts: o, verifying: make(chan struct{}, 1)}
+	s := &store{pool: &pool{db: db}, opts: o, batches: task.NewGroup(), verifying: make(chan struct{}, 1)}
 	s.reads = newQueues(s.readRows)
 	s.inserts = newQueues(s.writeRows)
 	s.updates = newQueues(s.writeRows)

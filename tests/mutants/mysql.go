@@ -50,4 +50,12 @@ var mysqlMutants = []mutant{
 		new:  "kept = false && intact && ",
 		pkg:  "./tests/mysqllock", test: "^TestMariaDB$/^ApplicationUsesUpThePool$",
 	},
+	{
+		name: "mysql/statements-outlast-close",
+		file: "backends/mysqllock/backend.go",
+		old:  "b.store.batches.Stop()\n\tb.store.batches.Wait()",
+		new:  ``,
+		pkg:  "./tests/mysqllock",
+		test: "^TestMariaDB$/^CloseEndsItsStatements$",
+	},
 }

@@ -205,3 +205,25 @@ func testApplicationWaitsForTheKeptConnection(f *fixture) {
 		f.Errorf("the application's new limit of 7 has become %d", limit)
 	}
 }
+
+// After a slow response, a statement outlasts its caller by as long. Another backend keeps the pool in use.
+func testCloseEndsItsStatements(f *fixture) {
+	db := f.db("innodb_lock_wait_timeout=3600")
+	f.over(db)
+	b := f.over(db)
+	lease := f.Granted(b, request("k", "a"))
+	slow := f.lockRows("lock_key = 'k'")
+	time.AfterFunc(time.Second, func() { _ = slow.Rollback() })
+	f.Must(f.extend(b, lease))
+
+	f.lockRows("lock_key = 'k'")
+	ctx, cancel := context.WithTimeout(f.Ctx(), 100*time.Millisecond)
+	defer cancel()
+	if err := b.Release(ctx, lease); !errors.Is(err, context.DeadlineExceeded) {
+		f.Fatalf("the release of a locked row returned %v", err)
+	}
+	f.Must(b.Close())
+	if n := db.Stats().InUse; n != 0 {
+		f.Errorf("%d connections are in use after Close", n)
+	}
+}

@@ -37,6 +37,7 @@ func testProduct(t *testing.T, start product) {
 		{"LockedRowDelaysOnlyItsRenewal", testLockedRowDelaysOnlyItsRenewal},
 		{"ManyRenewalRecords", testManyRenewalRecords},
 		{"ApplicationUsesUpThePool", testApplicationUsesUpThePool},
+		{"CloseEndsItsStatements", testCloseEndsItsStatements},
 		{"ApplicationWaitsForTheKeptConnection", testApplicationWaitsForTheKeptConnection},
 		{"Settings", testSettings},
 		{"Database", testDatabase},
