@@ -160,9 +160,9 @@ var overloadMutants = []mutant{
 	},
 	{
 		name: "pace/redis-calls-overtake-a-renewal",
-		file: "backends/redislock/internal/server/pool_priority.go",
-		old:  "reserved != nil && !renewal",
-		new:  "false",
+		file: "backends/redislock/internal/server/pool_dial.go",
+		old:  "if !renewal {",
+		new:  "if false {",
 		pkg:  "./backends/redislock/internal/server", test: "^TestRenewalTakesTheNextFreeConnection$",
 	},
 	{
@@ -206,5 +206,21 @@ var overloadMutants = []mutant{
 		old:  "options.graceMs ?? graceMs / 2",
 		new:  "graceMs",
 		pkg:  typeScriptTests + "slow.test.ts", test: "a leader and a lock with the defaults",
+	},
+	{
+		name: "overload/redis-abandons-a-dial",
+		file: "backends/redislock/internal/server/pool_dial.go",
+		old:  `dialRoundTrips = 8`,
+		new:  `dialRoundTrips = 0`,
+		pkg:  "./backends/redislock/internal/server",
+		test: "^TestCallThatEndsDuringItsDialLeavesNoLoginToARenewal$",
+	},
+	{
+		name: "overload/redis-probe-cuts-the-wait-for-a-connection",
+		file: "backends/redislock/internal/server/batch.go",
+		old:  `c.latency.Patience(half, newPingTimeout)`,
+		new:  `half`,
+		pkg:  "./backends/redislock/internal/server",
+		test: "^TestRenewalWaitsARoundTripForAConnection$",
 	},
 }

@@ -138,7 +138,7 @@ func (c *Conn) runPipeline(ctx context.Context, batch []*request, sources source
 		replication, stats = add("info", "replication"), add("info", "stats")
 	}
 	start := time.Now()
-	err := c.priorityOf(batch[0].node).execute(ctx, pipe, batch[0].Renewal)
+	err := c.execute(ctx, batch[0].node, pipe, batch[0].Renewal)
 	c.observeDuration(start)
 	if err == nil {
 		c.latency.Observe(time.Since(start))

@@ -41,20 +41,17 @@ func (c *Conn) priorityOf(node *redis.Client) *poolPriority {
 	return c.priorities[addr]
 }
 
-// execute runs a pipeline. Unless it is a renewal's, it first waits for a reservation to end.
-func (p *poolPriority) execute(ctx context.Context, pipe redis.Pipeliner, renewal bool) error {
+// awaitReservation waits until no renewal has reserved the next connection.
+func (p *poolPriority) awaitReservation(ctx context.Context) {
 	p.mu.Lock()
 	reserved := p.reserved
 	p.mu.Unlock()
-	if reserved != nil && !renewal {
+	if reserved != nil {
 		select {
 		case <-reserved:
 		case <-ctx.Done(): // the pipeline reports it
 		}
 	}
-	p.beginUse()
-	defer p.endUse()
-	return execute(ctx, pipe)
 }
 
 func (p *poolPriority) beginUse() { p.inUse.Add(1) }
@@ -120,8 +117,7 @@ func (p *poolPriority) awaitIdle(limit time.Duration) {
 	defer stop()
 	go func() {
 		defer stop()
-		// A ping that gave up during the dial would leave an idle connection without a login.
-		pingOnce(p.client.WithTimeout(4*newPingTimeout), true)
+		pingOnce(p.client.WithTimeout(maxDialWait), true)
 	}()
 	for p.allInUse() && ctx.Err() == nil {
 		select {

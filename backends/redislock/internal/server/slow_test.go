@@ -3,6 +3,7 @@ package server
 import (
 	"bufio"
 	"context"
+	"crypto/tls"
 	"fmt"
 	"io"
 	"net"
@@ -25,6 +26,8 @@ type slowServer struct {
 	logins atomic.Int32
 	// slowLogin delays the responses to HELLO too.
 	slowLogin atomic.Bool
+	// dialDelay stands for a TLS handshake.
+	dialDelay atomic.Int64
 	// noScripts refuses scripts that come without their source.
 	noScripts atomic.Bool
 	closed    context.Context
@@ -92,6 +95,7 @@ func withSlowServer(t *testing.T, test func(*testing.T, *slowServer, *Conn)) {
 			Addr: "slow", Protocol: 2, DisableIdentity: true, ReadTimeout: readTimeout, PoolSize: 8,
 			MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled},
 			Dialer: func(context.Context, string, string) (net.Conn, error) {
+				time.Sleep(time.Duration(s.dialDelay.Load()))
 				ours, theirs := net.Pipe()
 				go s.serve(theirs)
 				return ours, nil
@@ -226,6 +230,52 @@ func TestRenewalTakesTheNextFreeConnection(t *testing.T) {
 		err := send(t, c, time.Minute, Call{Renewal: true})
 		if took := time.Since(start); err != nil || took != 2*delay {
 			t.Errorf("%v after %v, want a success after %v", err, took, 2*delay)
+		}
+	})
+}
+
+// The probe of an overdue batch has little time, and the next batch shares its wait.
+func TestRenewalWaitsARoundTripForAConnection(t *testing.T) {
+	withSlowServer(t, func(t *testing.T, s *slowServer, c *Conn) {
+		const delay = 400 * time.Millisecond
+		s.delay.Store(int64(delay))
+		if err := send(t, c, time.Minute, Call{}); err != nil {
+			t.Fatal(err)
+		}
+		s.slowLogin.Store(true)
+		start := time.Now()
+		go func() { _ = send(t, c, time.Minute, Call{}) }()
+		time.AfterFunc(delay/8, func() { _ = send(t, c, delay/2, Call{Renewal: true}) })
+		time.Sleep(delay / 4)
+		err := send(t, c, time.Minute, Call{Renewal: true})
+		if took := time.Since(start); err != nil || took != 2*delay {
+			t.Errorf("%v after %v, want a success after %v", err, took, 2*delay)
+		}
+	})
+}
+
+func TestCallThatEndsDuringItsDialLeavesNoLoginToARenewal(t *testing.T) {
+	withSlowServer(t, func(t *testing.T, s *slowServer, c *Conn) {
+		const delay = 400 * time.Millisecond
+		c.Single.Options().TLSConfig = new(tls.Config)
+		s.delay.Store(int64(delay))
+		if err := send(t, c, time.Minute, Call{}); err != nil {
+			t.Fatal(err)
+		}
+		s.slowLogin.Store(true)
+		s.dialDelay.Store(int64(delay))
+		go func() { _ = send(t, c, time.Minute, Call{}) }()
+		time.Sleep(delay / 4)
+		start := time.Now()
+		err := send(t, c, delay/4, Call{Release: true})
+		if took := time.Since(start); !IsTimeout(err) || took != delay/4 {
+			t.Fatalf("%v after %v, want a timeout after %v", err, took, delay/4)
+		}
+		time.Sleep(delay)
+		start = time.Now()
+		err = send(t, c, time.Minute, Call{Renewal: true})
+		if took := time.Since(start); err != nil || took != delay {
+			t.Errorf("%v after %v, want a success after %v", err, took, delay)
 		}
 	})
 }
